@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A database on two servers fails over again and again, and every acknowledged commit is looked up afterwards.
 
-    python -m tests.servers.campaign                         30 turns of all kinds, about ten minutes
-    python -m tests.servers.campaign --turns 1000 --out F    the long form; F gets each turn as a line of JSON
-    python -m tests.servers.campaign --kind power --steps    what happens when, from the cut to the next commit
+    python -m tests.servers.campaign                             30 turns of all kinds, about ten minutes
+    python -m tests.servers.campaign --failovers 1000 --jobs 3   the long form, on three clusters at once
+    python -m tests.servers.campaign --kind power --steps        what happens when, from the cut to the next commit
 
 Needs the package that `make deb` builds. Each turn: four clients commit and write down, outside of the servers, what
 was acknowledged and by which run of the database; then the harm; then nobody does anything until clients commit again.
@@ -22,6 +22,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -262,6 +263,8 @@ HARMS: dict[str, Callable[[Lab, str], None]] = {
 }
 _MOVES = {"power", "waiting", "cable", "deaf", "mute", "vote", "full-here", "frozen", "headless", "stopped", "swap"}
 """After these the other node is primary."""
+_FAILOVERS = ("power", "power", "power", "cable", "deaf", "mute", "frozen", "swap")
+"""Those of them that take seconds, so that a thousand take one or two hours. Power cuts are chosen most often."""
 
 
 class Campaign:
@@ -311,8 +314,8 @@ def _report(turns: list[Turn]) -> None:
     for kind in HARMS:
         pauses = sorted(turn.pause_s for turn in turns if turn.kind == kind)
         if pauses:
-            middle = statistics.median(pauses)
-            said = f"median {middle:.2f}, {pauses[0]:.2f} to {pauses[-1]:.2f} s without a commit"
+            middle, high = statistics.median(pauses), pauses[len(pauses) * 99 // 100]
+            said = f"median {middle:.2f}, p99 {high:.2f}, {pauses[0]:.2f} to {pauses[-1]:.2f} s without a commit"
             sys.stdout.write(f"{kind:10} {len(pauses):4} turns: {said}\n")
     moved, commits = sum(turn.now != turn.node for turn in turns), sum(turn.commits for turn in turns)
     sys.stdout.write(f"{len(turns)} turns, {moved} failovers, {commits} acknowledged commits, 0 lost\n")
@@ -330,20 +333,19 @@ def rounds(lab: Lab, chosen: Sequence[str], minutes: float) -> Iterator[list[Tur
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests.servers.campaign", description=__doc__.partition("\n")[0])
     parser.add_argument("--turns", type=int, default=30)
+    parser.add_argument("--failovers", type=int, help="so many turns, each of which moves the database")
+    parser.add_argument("--jobs", type=int, default=1, help="share the turns among so many clusters")
     parser.add_argument("--minutes", type=float, default=24 * 60, help="begin no further turns then")
     parser.add_argument("--kind", choices=HARMS, action="append", help="only this one; several, or one more often")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--delivery", default="", help="directed, as where a switch does not flood")
     parser.add_argument("--steps", action="store_true", help="show what happened when")
-    parser.add_argument("--out", type=Path)
+    parser.add_argument("--out", type=Path, help="gets each turn as a line of JSON")
     return parser.parse_args()
 
 
-def main() -> int:
-    """Build the servers, do the turns, remove the servers."""
-    arguments = _options()
-    sys.stderr.write(f"seed {arguments.seed}\n")
-    chosen = random.Random(arguments.seed).choices(arguments.kind or list(HARMS), k=arguments.turns)
+def _one_cluster(chosen: list[str], arguments: argparse.Namespace) -> tuple[list[Turn], bool]:
+    """Build the servers, do the turns, remove the servers. Returns the good turns, and whether all were good."""
     lab = Lab(LabPlan(lab_name(), len(database.NODES), servers=True, clients=1, packages=database.PACKAGES))
     turns: list[Turn] = []
     try:
@@ -353,7 +355,7 @@ def main() -> int:
             turns += done
             if arguments.out:
                 with arguments.out.open("a") as out:
-                    out.writelines(json.dumps(asdict(turn)) + "\n" for turn in done)
+                    out.write("".join(json.dumps(asdict(turn)) + "\n" for turn in done))
             for at_ms, _, text in [step for turn in done for step in turn.steps] if arguments.steps else ():
                 sys.stdout.write(f"{at_ms:7} ms  {text}\n")
     except (FarmError, AssertionError) as error:
@@ -361,11 +363,23 @@ def main() -> int:
             f"failed after {len(turns)} turns, in one of {chosen[len(turns) : len(turns) + _ROUND]}: {error}\n"
         )
         _ask_the_nodes(lab)
-        return 1
+        return turns, False
     finally:
         lab.down()
-        _report(turns)
-    return 0
+    return turns, True
+
+
+def main() -> int:
+    """Choose the turns, and share them among the clusters."""
+    arguments = _options()
+    sys.stderr.write(f"seed {arguments.seed}\n")
+    kinds = arguments.kind or (_FAILOVERS if arguments.failovers else list(HARMS))
+    chosen = random.Random(arguments.seed).choices(kinds, k=arguments.failovers or arguments.turns)
+    with ProcessPoolExecutor(arguments.jobs) as pool:
+        jobs = [pool.submit(_one_cluster, chosen[job :: arguments.jobs], arguments) for job in range(arguments.jobs)]
+    results = [job.result() for job in jobs]
+    _report([turn for turns, _ in results for turn in turns])
+    return 0 if all(is_good for _, is_good in results) else 1
 
 
 if __name__ == "__main__":
