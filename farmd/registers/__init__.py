@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Registers: small values that are changed by compare-and-swap. They decide between servers.
+"""Registers: small values that are changed by compare-and-swap. They decide which server's copy counts.
 
-`majority` keeps them on the disks of the farm's voters. `voters` asks, and on each server `server` answers.
-`store` says what every store can do, and opens one outside of the cluster: `files`, `objects` and `etcd`.
+`majority` keeps registers on the disks of the farm's voters. `voters` sends the questions, and `server` answers them on
+each voter. `store` defines the interface of all stores, and opens a store outside of the cluster: `files`, `objects` or
+`etcd`.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Brings all registers to a quorum, before the voters change (rule 4 in `majority`) or a new disk counts (rule 5)."""
+"""Copies all registers to a quorum: before the voters change, and to fill a new disk (rules 4 and 5 in `majority`)."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 
 
 class Rewrite:
-    """First asks which registers there are, then reads each: that brings its value to a quorum. Use it like a `Change`.
+    """Asks the voters which registers exist, then reads each register. Reading copies its value to a quorum.
 
-    Before a disk takes a roll that lacks an old list: `settled` is that roll's. For a disk that is new: it is `needed`.
+    Drive it like a `Change`. Before a voter writes a roll that drops an old list, pass that roll's `settled`. To fill a
+    new disk, pass its voter as `needed`.
     """
 
     def __init__(
@@ -25,7 +26,7 @@ class Rewrite:
         self._seen: dict[NodeId, VoterAnswer] = {}
         """Answers to the question which registers there are."""
         self._roll: Roll | None = None
-        """Under which all is copied; None: it is not known yet which registers there are."""
+        """The roll in force when the voters named their registers; None until enough voters have done that."""
         self._changes: dict[str, Change] = {}
 
     def restart(self) -> None:
@@ -42,13 +43,13 @@ class Rewrite:
 
     @property
     def is_outbid(self) -> bool:
-        """Nothing goes on without `restart`."""
+        """A higher ballot blocks the copying of some register: call `restart`."""
         return any(change.is_outbid for change in self._left())
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
-        """Take an answer in."""
+        """Handle one voter's answer."""
         if self._settled > NO_BALLOT and answer.roll.settled >= self._settled:
-            self.done = True  # That voter has copied them before it took its roll.
+            self.done = True  # That voter copied all registers before it wrote its roll.
         elif answer.ask.name:
             if (change := self._changes.get(answer.ask.name)) is not None:
                 change.take_answer(voter, answer)

@@ -44,7 +44,7 @@ class EtcdStore:
         return _text(f"{self._prefix}/{name}".encode())
 
     def _ask(self, path: str, question: Mapping[str, Any]) -> dict[str, Any]:
-        """Ask one member after the other until one answers. Raises PeerError if none does."""
+        """Ask etcd's members in turn until a member answers. Raises PeerError if none does."""
         last: object = "no host"
         for host in self._hosts:
             try:
@@ -55,7 +55,7 @@ class EtcdStore:
             except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
                 last, self._token = error, ""
                 if path.endswith("txn"):
-                    break  # a member may have made the change, and then the next one would deny it
+                    break  # this member may have made the change; the next member would then report a conflict
         raise no_answer(self._place, last)
 
     def _post(self, host: str, path: str, question: Mapping[str, Any]) -> dict[str, Any]:

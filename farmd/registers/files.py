@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Registers in a folder on a disk that both servers mount. Its locks and renames must hold for both of them."""
+"""Registers in a folder on a disk that both servers mount. Locks and renames must work across both servers."""
 
 from __future__ import annotations
 

@@ -8,32 +8,35 @@ off, and two of three are a majority:
     promise   refuse everything below 7       voters 1, 2: promised; we have accepted nothing
     accept    write "n1" under 7              voters 1, 2: it is on disk.   Done: the register holds "n1"
 
-Say node 2 tries the same at that moment, with the higher ballot 8. If voter 1 or 2 has promised 8 before it accepts
-"n1", it refuses node 1, which must begin anew. If it accepted "n1" first, it tells node 2 so. Node 2 then has to carry
-"n1" through, and learns that it came too late.
+Say node 2 tries the same at that moment, with the higher ballot 8. A voter that promises 8 before it has accepted "n1"
+refuses node 1, and node 1 must begin anew. A voter that has accepted "n1" first tells node 2 so. Node 2 must then
+finish writing "n1" instead of its own value, and learns that it came too late.
 
-**Property.** The changes of a register are linearizable: it looks as if there were one, on one machine.
+**Property.** The changes of a register are linearizable: to its callers the register behaves like a single value on one
+machine.
 
-**Assumptions.** What a disk reported as written is there. A disk that lost everything says so (rule 5). Messages may be
-lost, late, repeated, in any order; every process may die at any time.
+**Assumptions.** What a disk reported as written is there. A voter that has lost its disk says so (rule 5). Messages may
+be lost, late, repeated, in any order; every process may die at any time.
 
 **Rules.** They are those of CASPaxos (Rystsov, 2018); the voters change by the farm's roll (`farmd.model.view.Roll`).
 
-1. *Promise.* Each attempt has a ballot of its own. A voter promises to refuse lower ones, and tells what it has
+1. *Promise.* Each attempt has a ballot of its own. A voter promises to refuse lower ballots, and tells what it has
    accepted.
-2. *Decide.* With the promises of a quorum, take the value that was accepted under the highest ballot. If it is the
-   expected one, order the new value, else the same one again: a caller that is told "no" must be told the truth.
+2. *Decide.* With the promises of a quorum, the caller takes the value that was accepted under the highest ballot. If
+   that is the expected value, the caller sends the new value to be accepted. Otherwise it sends the value that it
+   found: so far only a minority may have that value, and a "no" must not rest on a value that can still vanish.
 3. *Accept.* When a quorum has the value on disk, the change is done. No voter answers before its disk has it.
-4. *Roll.* A voter takes part only under the lists of the roll on its disk, whatever that roll's number. A disk takes a
-   roll that lacks an old list only when every register is on a quorum under a roll that had both (`copying`).
+4. *Roll.* A voter promises and accepts only if the question has the same lists of voters as the roll on its disk. The
+   rolls' numbers may differ. A voter writes a roll that drops an old list only after every register was copied to a
+   quorum of both the old and the new list (`copying`).
 5. *Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it
    has every register, and old changes have timed out. If too few voters remember, the register is blank, and a change
    is done only when *every* voter has written it.
 
 **Why it is safe.** Under one roll any two quorums share a voter. So a later caller sees what was accepted, or has made
-it impossible. Say the lists change from V to V and W, then to W. What was done under V is on a majority of V; the
-first attempt under both lists asks one of them, and brings the value to a majority of W. Nothing is done under V any
-more, as a majority of V has the newer roll.
+it impossible. Say the lists change from V to V and W, then to W. A value written under V is on a majority of V. The
+first attempt under both lists hears from a voter of that majority, and copies the value to a majority of W. No change
+can succeed under V alone any more, because a majority of V has the newer roll.
 """
 
 from __future__ import annotations
@@ -50,11 +53,11 @@ Answers = Mapping[NodeId, VoterAnswer]
 
 
 class Change:
-    """One compare-and-swap. `expected` None only tells what the register holds, and makes sure that a quorum has it.
+    """One compare-and-swap. With `expected` None it only reads, and makes sure that a quorum has the value read.
 
     Send `asks` to all voters and give their answers to `take_answer`, until `done`. If that takes too long, call
-    `restart`, after a random while: else two callers that want the same register outbid each other for ever. A change
-    that was given up may still come about.
+    `restart`, after a random delay: otherwise two callers that want the same register outbid each other for ever. A
+    change that the caller has given up may still take effect.
     """
 
     def __init__(
@@ -65,7 +68,7 @@ class Change:
         random_bits: Callable[[], int],
         needed: frozenset[NodeId] = NOBODY,
     ) -> None:
-        """`new` is like no other value that the register ever had. `random_bits` gives 64 of them.
+        """`new` must differ from every value that the register ever had. `random_bits` returns 64 random bits.
 
         `needed`: these voters' disks must have the value, besides a quorum.
         """
@@ -74,16 +77,16 @@ class Change:
         self._name, self._expected, self._new = name, expected, new
         self._random_bits, self._needed = random_bits, needed
         self._ordered = False
-        """`new` may be on some disk, and another caller's change may have carried it through."""
+        """`new` was sent to the voters. It may be on some disk, and another caller may have finished writing it."""
         self._highest = 0
-        """Of the ballots' counters that voters told."""
+        """The highest ballot counter in any voter's answer."""
         self.restart()
 
     def restart(self) -> None:
-        """Begin anew with the first round. The next ballot is above all that voters told."""
+        """Begin anew with the first round. The next ballot is higher than any that a voter has reported."""
         self.ask = VoterAsk(self._name)
         self._answers: dict[NodeId, VoterAnswer] = {}
-        """To `ask`."""
+        """The voters' answers to `self.ask`."""
         self._must_have = self._needed
         """These voters must have the value, besides a quorum."""
 
@@ -98,7 +101,7 @@ class Change:
 
     @property
     def granted(self) -> bool | None:
-        """Whether the register got the new value. None: nobody knows; it may have had it and have another one now."""
+        """Whether the register got the new value. None: unknown; it may have got the value and changed again."""
         if self.done and self.value == self._new:
             return True
         return None if self._ordered or not self.done else False
@@ -111,7 +114,10 @@ class Change:
         return roll is not None and bool(refused) and not roll.quorum(roll.voters - refused)
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
-        """Take an answer in. Then the change is `done`, or goes on with the next round, or waits for more answers."""
+        """Handle one voter's answer.
+
+        Then the change is `done`, or goes on with the next round, or waits for more answers.
+        """
         if self.done or answer.ask != self.ask:
             return
         self._answers[voter] = answer
@@ -125,9 +131,9 @@ class Change:
             self.value = self.ask.value
 
     def _after_look(self) -> None:
-        """Ask for promises. A caller that only reads is done already if a quorum has accepted the same.
+        """Ask for promises. A caller that only reads is done already if a quorum has accepted the same ballot.
 
-        Nothing newer was done before these voters were asked, so there is nothing to write.
+        In that case no newer change was complete before these voters were asked, so the reader need not write.
         """
         if (roll := roll_in_force(self._answers)) is None:
             return
@@ -141,10 +147,10 @@ class Change:
         self._next_round(VoterAsk(self._name, roll, Ballot(self._highest + 1, NodeId(0), BootId(self._random_bits()))))
 
     def _after_promises(self, roll: Roll, granted: Answers) -> None:
-        """Order a value, once enough voters have promised (rule 2)."""
+        """Once enough voters have promised, choose the value that they shall accept (rule 2)."""
         if majority_remembers(roll, granted):
             held = max((answer.cell for answer in granted.values()), key=lambda cell: cell.accepted).value
-        elif granted.keys() >= roll.voters:  # Rule 5: too few are left who would know what was there before.
+        elif granted.keys() >= roll.voters:  # Rule 5: too few voters remember the register's old value.
             cells = {answer.cell.accepted: answer.cell.value for answer in granted.values()}
             held, self._must_have = next(iter(cells.values())) if len(cells) == 1 else b"", roll.voters
         else:
@@ -162,7 +168,10 @@ class Change:
 
 
 def roll_in_force(answers: Answers) -> Roll | None:
-    """The newest roll whose lists a quorum of its own voters has on disk. At most one set of lists can be in force."""
+    """The newest roll for which a quorum of its voters has the same lists on disk.
+
+    At most one set of lists can be in force.
+    """
     known = dict.fromkeys(answer.roll for answer in answers.values())
     for roll in sorted(known, key=lambda roll: roll.since, reverse=True):
         if roll.quorum({voter for voter, answer in answers.items() if needs_same_quorum(roll, answer.roll)}):
@@ -171,7 +180,7 @@ def roll_in_force(answers: Answers) -> Roll | None:
 
 
 def majority_remembers(roll: Roll, answers: Answers) -> bool:
-    """These voters are a majority of each list, without those that have forgotten what they did for it (rule 5)."""
+    """Whether the answering voters are a majority of each list. Voters that lost their disk do not count (rule 5)."""
 
     def count(voters: Voters) -> int:
         return sum(voter in voters and voters not in answer.forgot for voter, answer in answers.items())

@@ -3,9 +3,9 @@
 
     python -m farmd.registers.server --listen HOST:PORT --folder FOLDER --keys FOLDER [--alone]
 
-A caller sends one line of JSON over mutual TLS 1.3, and gets one line back when the answer is durable. On the servers
-of a farm a majority decides (`farmd.registers.majority`), by the roll of voters beside FOLDER. With `--alone` this
-server is the only voter.
+A caller sends one line of JSON over mutual TLS 1.3, and gets one line back when the answer is durable. In a farm a
+majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER. With
+`--alone` this server is the only voter.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from farmd.registers.voterjson import answer_data, read_ask
 TIMEOUT_S = 3.0
 _LINE = 4096
 _IDLE_S = 30.0
-"""A node asks more often than this. Only those with a certificate of the mirror's authority come so far."""
+"""Seconds after which an idle connection is closed. Only callers with a valid certificate can keep one open."""
 _LOOK_S = 1.0
 """Seconds between two looks for new keys."""
 
@@ -44,10 +44,13 @@ class RegisterServer:
         self._disk = disk
         self._callers: set[asyncio.StreamWriter] = set()
         self.era = 0
-        """Changes with the keys. Who was let in with the old ones is not served any more."""
+        """Rises when the keys change. A caller that connected with the old keys is not served any more."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, era: int = 0) -> None:
-        """Answer the questions of a connection that was accepted in `era`. One that has no answer ends it."""
+        """Answer the questions of a connection that was accepted in `era`.
+
+        A question that fails ends the connection.
+        """
         if era != self.era:
             writer.transport.abort()
             return
@@ -79,7 +82,7 @@ class RegisterServer:
 
 
 async def _wait_for_new_keys(keys: Keys, written_ns: int) -> None:
-    """Wait until the keys are others than those of `written_ns`. A server that was removed still has the old ones."""
+    """Wait until the keys written at `written_ns` are replaced. New keys lock out a server that was removed."""
     while True:
         await asyncio.sleep(_LOOK_S)
         if keys.written_ns() not in (0, written_ns):

@@ -14,21 +14,24 @@ from farmd.base.errors import BadRequest, PeerError, reason
 from farmd.config.storeplace import check_place
 
 ANSWER_S = 2.0
-"""A store that has not answered for so long counts as away. It may still do what it was asked."""
+"""After this many seconds without an answer a store counts as unreachable. It may still carry out the request."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredValue:
-    """A register's value. The store gives each value another `tag`. Both are empty if there is none yet."""
+    """A register's value. The store gives each value another `tag`. Both are empty for a new register."""
 
     data: bytes = b""
     tag: str = ""
 
 
 class RegisterStore(Protocol):
-    """Methods block for `ANSWER_S` at most. They raise PeerError without an answer: a change may still have been made.
+    """A store of registers.
 
-    No value is written twice: each says how often its register was changed.
+    Its methods block for `ANSWER_S` at most, and raise PeerError if the store does not answer. The store may have made
+    the change all the same.
+
+    Callers never write the same value twice: each value contains a count of its register's changes.
     """
 
     def read(self, name: str) -> StoredValue:
@@ -64,7 +67,7 @@ def read_credentials(path: Path) -> Mapping[str, str]:
 
 
 def parse_credentials(text: str, path: Path) -> Mapping[str, str]:
-    """The same of the file's text. Raises BadRequest."""
+    """As `read_credentials`, from the file's text. Raises BadRequest."""
     found = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         name, colon, value = line.partition(":")

@@ -25,7 +25,7 @@ class VoterAsk:
     """A question. Without a roll: what do you have? With one: promise `ballot`, or accept `value` under it."""
 
     name: str
-    """The register's."""
+    """The name of the register."""
     roll: Roll | None = None
     ballot: Ballot = NO_BALLOT
     value: bytes | None = None
@@ -41,7 +41,7 @@ class VoterAnswer:
     names: frozenset[str]
     """All registers on this disk."""
     forgot: frozenset[Voters] = frozenset()
-    """Lists for which the lost disk of before may have promised or accepted what this one does not know of (rule 5)."""
+    """The lists in which this voter does not count, because it lost the disk with its promises (rule 5)."""
 
     @property
     def granted(self) -> bool:
@@ -50,14 +50,17 @@ class VoterAnswer:
 
 
 def needs_same_quorum(roll: Roll | None, other: Roll) -> bool:
-    """Whether two rolls have the same lists. Their numbers do not matter: a change that was given up leaves others."""
+    """Whether two rolls have the same lists.
+
+    Their numbers may differ: an abandoned change of voters leaves the same lists under another number.
+    """
     return roll is not None and roll.lists == other.lists
 
 
 class Voter:
     """Answers questions by what its disk has. `write` must not return before the disk has a cell.
 
-    If `write` raises an error, nobody gets an answer.
+    If `write` raises an error, `answer` raises it, too, and promises or accepts nothing.
     """
 
     def __init__(

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """This server's part in the registers of the farm: what `farmd.registers.voter.Voter` needs, as files.
 
-`FOLDER/cells/NAME` has what was promised and accepted for a register. `FOLDER/new` is there while the disk is a new
-one. The voters' roll is the file that the farm's views go by, so a voter never takes part in two of them.
+`FOLDER/cells/NAME` has what was promised and accepted for a register. `FOLDER/new` exists until a replaced disk has all
+registers again. Registers and the farm's views use the same file for the roll of voters, so a voter never acts under
+two different rolls.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class VoterDisk:
     """Answers one question at a time, by what is on the disk now: the server may have joined another farm since."""
 
     def __init__(self, folder: Path, roll: Roll | None = None) -> None:
-        """`roll`: without one the roll's file counts."""
+        """Without `roll`, the roll is read from its file for each question."""
         self._folder, self._roll = folder, roll
 
     def answer(self, ask: VoterAsk) -> VoterAnswer:
@@ -43,14 +44,14 @@ class VoterDisk:
         return Voter(agreed(roll), cells, self._write, self.forgot()).answer(ask)
 
     def forgot(self) -> frozenset[Voters]:
-        """The lists for which a disk that was lost had a part. Raises OSError or ValueError."""
+        """The lists in which this server voted with a disk that is lost. Raises OSError or ValueError."""
         try:
             return frozenset(map(nodes_of, json.loads((self._folder / "new").read_text())))
         except FileNotFoundError:
             return frozenset()
 
     def forget(self, lists: frozenset[Voters]) -> None:
-        """Write down that this disk is new, or with no lists that it has everything now. Raises OSError."""
+        """Record that this server has lost its votes in `lists`. Empty: it has all registers again. Raises OSError."""
         if lists:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             replace_file(self._folder / "new", json.dumps(sorted(map(mask_of, lists))).encode())
@@ -59,7 +60,10 @@ class VoterDisk:
             sync_folder(self._folder)
 
     def outrank(self) -> None:
-        """What is here counts, whatever the lost disks of other voters have. Raises OSError or ValueError."""
+        """Raise this disk's ballots above all others, so that its values win over those of lost voters.
+
+        Raises OSError or ValueError.
+        """
         for path in self._folder.glob("cells/*"):
             if _NAME.fullmatch(path.name):
                 cell = _read(path)
@@ -77,7 +81,7 @@ class VoterDisk:
 
 
 def agreed(roll: Roll) -> Roll:
-    """For registers a majority will do, also under a farm's first roll, which asks for everybody once."""
+    """The roll as registers use it: a majority is enough, even if the farm's first roll requires all voters."""
     return roll.founded() if roll.since == NO_BALLOT else roll
 
 

@@ -27,21 +27,21 @@ from farmd.registers.voterjson import ask_data, read_answer
 Places = Mapping[NodeId, tuple[str, int]]
 """Host and port of each voter."""
 _ROUND_S = 0.7
-"""Who has not answered by then is asked anew."""
+"""If no answer comes for this many seconds, the caller begins its attempt anew."""
 _MOST_BYTES = 1 << 16
 _Asked = asyncio.Task[tuple[NodeId, VoterAnswer | None]]
 
 
 class VoterConnections:
-    """The way to all voters. Connections stay open: a takeover shall not wait for handshakes."""
+    """The connections to all voters. They stay open, so that a takeover does not wait for TLS handshakes."""
 
     def __init__(self, places: Places, tls: Callable[[], ssl.SSLContext], server_name: str) -> None:
-        """`tls` gives the caller's certificate, which may have changed; `server_name` is in theirs."""
+        """`tls` returns a context with the caller's current certificate. Voters' certificates have `server_name`."""
         self._lines = [_VoterConnection(voter, place, tls, server_name) for voter, place in places.items()]
         self._asked: set[_Asked] = set()
 
     async def carry_out(self, caller: Change | Rewrite, within_s: float = ANSWER_S) -> None:
-        """Ask until `caller` is done. Raises PeerError if that takes too long: it may still come about."""
+        """Ask until `caller` is done. Raises PeerError after `within_s`; the change may still take effect."""
         before = set(self._asked)
         try:
             async with asyncio.timeout(within_s):
@@ -64,7 +64,10 @@ class VoterConnections:
             await line.close()
 
     async def _round(self, caller: Change | Rewrite) -> None:
-        """Ask everybody, and go on as soon as there is something else to ask. Who is slow gets that later."""
+        """Ask all voters, and return as soon as `caller` has its next question.
+
+        A slow voter gets that question later.
+        """
         asks = list(caller.asks())
         answered = waiting = {asyncio.create_task(line.ask(ask)) for line in self._lines for ask in asks}
         for task in waiting:
@@ -78,7 +81,7 @@ class VoterConnections:
                     caller.take_answer(voter, answer)
             if caller.done or list(caller.asks()) != asks:
                 return
-        await asyncio.sleep(random.uniform(0.01, 0.1))  # or two that want the same register outbid each other for ever
+        await asyncio.sleep(random.uniform(0.01, 0.1))  # else two callers could outbid each other for ever
         caller.restart()
 
 
@@ -112,7 +115,7 @@ class _VoterConnection:
                     return self.voter, answer
                 except (OSError, ValueError, LookupError, TypeError) as error:
                     await self.close()
-                    if not was_open:  # Else the voter had hung up, as nothing was asked for a while.
+                    if not was_open:  # Else the voter may have closed an idle connection: connect again.
                         self.trouble = reason(error)
                         return self.voter, None
                 except asyncio.CancelledError:
@@ -148,10 +151,10 @@ class _VoterConnection:
 
 
 class VotersStore:
-    """Implements `farmd.registers.store.RegisterStore`. Its methods are for other threads than the loop's."""
+    """Implements `farmd.registers.store.RegisterStore`. Never call its methods in the event loop's thread."""
 
     def __init__(self, voters: VoterConnections, loop: asyncio.AbstractEventLoop) -> None:
-        """`loop` has the connections."""
+        """`loop` is the event loop in which the connections of `voters` run."""
         self._voters, self._loop = voters, loop
 
     def read(self, name: str) -> StoredValue:

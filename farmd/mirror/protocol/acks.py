@@ -29,4 +29,4 @@ class AckGate(StrEnum):
     PEER = "peer"
     """The node acknowledges only together with the peer. Without a connection no operation returns, in any mode."""
     ALONE = "alone"
-    """The node needs no peer: the arbiter granted its generation, so the peer cannot be promoted without that data."""
+    """The node needs no peer: the arbiter granted its generation, so the peer's older copy cannot be promoted."""

@@ -2,7 +2,7 @@
 """The arbiter: a register that names the valid generation of the mirror's data, changed by compare-and-swap.
 
 All safety rests on one rule. A node becomes primary, or goes on without its peer, only after it has changed the
-register from the generation of its copy to a new one of its own. If both nodes try, one of them fails.
+register from the generation of its copy to a new generation. If both nodes try, only one succeeds.
 
 A witness (a third machine) or a store that both nodes reach keeps one register for both. The *operator's arbiter* is no
 machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a promotion
@@ -48,7 +48,7 @@ class Claim:
     new: Generation
     occasion: Occasion
     forced: bool = False
-    """The administrator accepts the loss: grant `new` whatever the register holds, if that has a lower epoch."""
+    """Grant `new` even if the register does not hold `expected`, provided that the register's epoch is lower."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class RegisterAnswer:
-    """The arbiter's answer, and the register after it."""
+    """Whether the arbiter granted the claim, and what the register holds now."""
 
     granted: bool
     register: Register

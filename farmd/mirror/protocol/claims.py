@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Claims the arbiter's register: to become primary, or to go on without the peer.
 
-A claim is durable before it is sent, and stays open until the arbiter answers, also over a crash. Until then nobody
-knows whether the register has changed. So the node repeats an open claim unchanged, and makes a new one only if none is
-open.
+A claim is durable before it is sent, and stays open until the arbiter answers, also over a crash. Until then the node
+cannot know whether the register has changed. So the node repeats an open claim unchanged, and makes a new one only if
+none is open.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
     if _wants_register(state):
         state.out.append(ClaimRegister(state.record.claim, ordered=state.promotion is not None))
     else:
-        # This node must only read. Sending its old claim again could succeed and lock out the peer, whose copy may be
-        # newer.
+        # A node that is not being promoted must only read the register. Sending its old claim again could succeed and
+        # lock out the peer, whose copy may be newer.
         state.out.append(ReadRegister())
 
 
@@ -80,10 +80,11 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """The arbiter told what its register holds: how an open claim ended, unless the register still holds `expected`.
+    """The arbiter told what its register holds. If that is no longer `expected`, it shows how the open claim ended.
 
-    A node that wants the register waits for the answer to its claim instead. A reading may be older than the claim, and
-    would deny what was granted.
+    A primary, or a node that is being promoted, waits for the answer to its claim instead. Otherwise: 1. the node reads
+    the register, then claims it, and the claim is granted; 2. the older reading arrives first, and the node takes it
+    for a denial.
     """
     claim = state.record.claim
     if claim is None:
@@ -96,7 +97,7 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
     """A register that is blank or names an older generation has lost its value, or belongs to a new arbiter.
 
     Such a register would deny both nodes everything, so the primary claims it. A primary with a peer first waits until
-    the peer confirms that it still follows: the peer may have taken over before the register was lost.
+    the peer confirms that it is still secondary: the peer may have taken over before the register was lost.
     """
     record = state.record
     is_old = register.generation == BLANK or knows(record.history[:-1], register.generation)
@@ -123,7 +124,7 @@ def announce_generation(state: MirrorState, now_ns: int, lost: Register | None =
 
 
 def drop_hopeless(state: MirrorState) -> None:
-    """Drop a claim that can never be granted: the peer has continued `expected` with a generation of its own."""
+    """Drop a claim that can never be granted: the peer has already moved the register on from `expected`."""
     claim, theirs = state.record.claim, state.peer_hello
     if claim is None or theirs is None or theirs.generation in (claim.expected, claim.new):
         return
@@ -146,9 +147,9 @@ def step_down(state: MirrorState, why: str) -> None:
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
-    """A primary's disk failed: hand over to a peer in sync. Without one serve on, if the activity log can be written.
+    """A primary's disk failed: hand over to a peer in sync. Without such a peer, go on serving.
 
-    `is_log`: it cannot.
+    `is_log`: the activity log cannot be written. Then a primary without a peer in sync steps down.
     """
     text = f"the disk of this copy failed: {cause}"
     if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED:
@@ -176,12 +177,13 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
         # The administrator gave up the peer's copy. That holds even if this node is no longer being promoted.
         state.begin_generation(now_ns, claim, Cause.FORCED)
     # Otherwise this node restarted, or the answer came too late. Nothing was written under the new generation, so the
-    # claim stays open until this node is promoted. If the generation began now: 1. the administrator has promoted the
-    # other node from the same old generation; 2. each copy has a generation that the other does not know: split brain.
+    # claim stays open until this node is promoted. Beginning the generation now would be unsafe: 1. the administrator
+    # has meanwhile promoted the peer from the same old generation; 2. each copy has a generation that the other does
+    # not know: split brain.
 
 
 def _go_on(state: MirrorState, now_ns: int) -> None:
-    """A primary has its new generation. It tells that to a peer that came back meanwhile; else it goes on alone."""
+    """The primary's claim was granted. Tell a peer in sync the new generation; without a peer, go on alone."""
     state.step_down_at_ns = FAR_NS
     if state.peer_sync is PeerSync.SYNCED:
         announce_generation(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.

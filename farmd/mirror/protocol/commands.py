@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the core tells its shell (`farmd.mirror.node`) to do.
 
-The shell carries out the commands one by one, in their order, and may crash between any two. Some are durable on
-return, and the next one begins only then. Others only begin something. The next command does not wait for its end,
-which an event tells (`farmd.mirror.protocol.events`).
+The shell carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
+on return" is on the disk before the next command begins. Other commands only start some work, and the next command does
+not wait for that work. An event tells the core when it has ended (`farmd.mirror.protocol.events`).
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class StartServing:
 
 @dataclass(frozen=True, slots=True)
 class StopServing:
-    """Let no application in any more.
+    """Stop serving the directory to applications.
 
     With `drain`, operations under way go on, and the event ServingEnded follows the last one. Without `drain` they
     fail: on return none of them touches the disk any more, and no event follows.
@@ -101,8 +101,8 @@ class StartReceiving:
 
     A resync from the log begins with what this node's own activity log names.
 
-    `before` is the record of this copy if it is still whole. If receiving stops before anything has changed, the event
-    CopyIsIntact returns it.
+    `before` is the node's record from before the resync; None if the copy was not whole. If receiving stops before the
+    copy has changed, the event CopyIsIntact hands that record back to the core.
     """
 
     session: int
@@ -116,7 +116,7 @@ class StopReceiving:
 
 @dataclass(frozen=True, slots=True)
 class LogUnsynced:
-    """Let the activity log cover what was received and not synced: a power loss could take it. Durable on return."""
+    """Make the activity log cover data that this node received but has not synced. Durable on return."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,7 @@ class MarkEverything:
 
 @dataclass(frozen=True, slots=True)
 class StartResync:
-    """Send the peer what it lacks, then every new change. Event when it has applied what it lacked: ResyncSent."""
+    """Send the peer what it lacks, then every new change. Event: ResyncSent, when the peer has caught up."""
 
     session: int
 
@@ -154,8 +154,8 @@ class ClearActivityLog:
 class Verify:
     """Compare both copies while they are in use. Event: VerifyEnded.
 
-    With `repair`, also send what differs; the event comes when both disks have it. If it came earlier: 1. a power loss
-    brings the wrong contents back; 2. the node that has them is promoted.
+    With `repair`, also send what differs. The event then comes only when both disks have the repair. Otherwise: 1. a
+    power loss brings the wrong contents back; 2. the node that has them is promoted.
     """
 
     session: int

@@ -8,11 +8,11 @@ counts. *Claim*: a request to the arbiter to change the register by compare-and-
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
 `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
-most one node acknowledges without the other. After a resync both copies are equal. When both nodes and the arbiter run,
-one node can be promoted.
+most one node acknowledges writes without its peer. After a resync both copies are equal. When both nodes and the
+arbiter run, one node can be promoted.
 
 **Assumptions.** What the shell reports as durable is durable. There is one register, and its epoch only rises. Messages
-keep their order, `Done` arrives after the data, and no message counts in another connection than its own. The network
+keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
 may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead.
 
 **Rules.**
@@ -33,15 +33,16 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
    histories are shown, and the administrator gives up one copy.
 8. *Claims* are durable before they are sent. They are repeated unchanged until the arbiter answers.
-9. *Bases.* A generation is a base if the activity log covers all differences to a copy that has it. So a resync of such
-   a copy needs only the log. Bases are the generations that this node's data continued. A comparison of everything
-   gives its target a temporary generation, which is a base, too: the log then says that everything may differ.
+9. *Bases.* A generation is a *base* if this node's activity log names everything in which its copy differs from a copy
+   of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a new
+   generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary
+   generation. That is a base, too, because the log then says that everything may differ.
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A
 has brought it to 5 (rule 6), and before that A stopped acknowledging alone. If instead B was promoted from 4 first, A's
-claim is denied (rule 3), and nothing that A held back was acknowledged. `tests/sim/mirror` checks all this with crashes
-between any two commands.
+claim is denied (rule 3), and A has acknowledged none of the writes that it suspended. `tests/sim/mirror` checks all
+this with crashes between any two commands.
 """
 
 from __future__ import annotations
@@ -235,7 +236,8 @@ class MirrorCore:
                 elif message.primary and knows(message.history[:-1], state.record.generation):
                     state.in_touch = False  # the peer goes on without this copy, whose disk may be full or have failed
                 if state.peer_sync is PeerSync.NONE:
-                    # Only then the peer owed its `Hello`. During a resync it owes `TargetReady` or `UpToDate`.
+                    # The deadline was for this `Hello`. During a resync it is for `TargetReady` or `UpToDate`, and must
+                    # stay.
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
             case BecomeTarget():
@@ -309,7 +311,7 @@ class MirrorCore:
             state.split_brain = split
 
     def _commands(self, now_ns: int) -> list[Command]:
-        """Return the commands, at the end a `Hello` for the peer if this node's has changed."""
+        """Return the collected commands. If this node's `Hello` has changed, add a command to send it."""
         state = self._state
         if state.phase is not MirrorPhase.STOPPED:
             resigning.resign_if_due(state, now_ns)

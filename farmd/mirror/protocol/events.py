@@ -13,7 +13,7 @@ from farmd.mirror.protocol.record import MirrorRecord
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """A Recover ended. `log_usable`: the activity log can be read, and nothing says that it lacks something."""
+    """A Recover ended. `log_usable`: the activity log can be read, and no mark says that it is incomplete."""
 
     log_usable: bool
 
@@ -105,7 +105,7 @@ class LocalFailure:
 
 @dataclass(frozen=True, slots=True)
 class DiskFailed:
-    """The disk cannot be read or written, or has lost data that it had taken; the page cache may still show that."""
+    """The disk cannot be read or written, or has lost written data. The page cache may still show the lost data."""
 
     cause: str
     is_log: bool = False
@@ -121,7 +121,7 @@ class CopyTouched:
 
 @dataclass(frozen=True, slots=True)
 class CopyIsIntact:
-    """The copy is whole, though a resync did not end. `record` belongs to its state."""
+    """A resync was interrupted, but the copy is whole. `record` describes the copy as it is now."""
 
     record: MirrorRecord
     from_snapshot: bool

@@ -62,8 +62,8 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if state.split_brain and order.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
-        # The register may still name a generation of a mirror that was removed. A person overrules it by accepting the
-        # loss, which is allowed only if the peer has no copy either.
+        # The register may still name a generation of a mirror that was removed. The administrator overrules the
+        # register with `--accept stale`. For a blank copy that is allowed only if the peer is blank, too.
         peer_is_blank = theirs is not None and theirs.generation == BLANK
         may_begin = order.accept is Accept.FIRST or (order.accept is Accept.STALE and peer_is_blank)
         return None if may_begin else refusals.blank(state)
@@ -77,7 +77,7 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
 
 
 def _refusal_by_own_register(state: MirrorState) -> Refused | None:
-    """With the operator's arbiter: refuse a promotion that may lose data; None if this node knows of no reason.
+    """With the operator's arbiter: refuse a promotion that may lose data. None: the promotion may go on.
 
     That arbiter's register is this node's own. It does not show what the peer did meanwhile.
     """

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Generations: names for states of the mirror's data, by which two nodes see whose copy is newer.
 
-Every promotion begins a new generation, and so does every primary that goes on without its peer. Its epoch is higher
-than that of the data it continues. Its tag is random: if an administrator promotes both nodes by mistake, both begin a
-generation with the same epoch, and the tags show that the two differ. DRBD's generation identifiers do the same.
+Every promotion begins a new generation, and so does every primary that goes on without its peer. A new generation has a
+higher epoch than the generation before it. Its tag is random: if an administrator promotes both nodes by mistake, both
+begin a generation with the same epoch, and the tags show that the two differ. DRBD's generation identifiers do the
+same.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ MAX_HISTORY = 64
 
 @dataclass(frozen=True, slots=True, order=True)
 class Generation:
-    """One state of the data and what was written to it since. Epoch 0 with a tag: see `BecomeTarget.base`."""
+    """Names the data from one granted claim to the next. Epoch 0 with a tag is temporary: see `BecomeTarget.base`."""
 
     epoch: int
     tag: int
@@ -66,9 +67,9 @@ class Relation(StrEnum):
 
     EQUAL = "equal"
     AHEAD = "ahead"
-    """This node's copy continues the peer's. If it overwrites that, nothing that was acknowledged is lost."""
+    """This node's copy is a later state of the peer's copy. Overwriting the peer's loses no acknowledged write."""
     BEHIND = "behind"
-    """The peer's copy continues this node's."""
+    """The peer's copy is a later state of this node's copy."""
     DIVERGED = "diverged"
     """Each has a generation that the other does not know: split brain."""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides when two nodes meet, from their `Hello`s: which copy may overwrite the other, or that none may."""
+"""Compares the `Hello`s of two nodes that have connected, and decides which copy, if any, may overwrite the other."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from farmd.mirror.protocol.messages import Hello
 
 
 class HandshakeResult(StrEnum):
-    """What a node is towards its peer, or does about it."""
+    """What this node must do after it has compared its `Hello` with the peer's."""
 
     SOURCE = "source"
     """This node is primary, and may bring the peer's copy up to date."""
@@ -19,7 +19,7 @@ class HandshakeResult(StrEnum):
     WAIT = "wait"
     """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
-    """This node is primary, but the peer's copy continues this node's: the peer took over."""
+    """This node is primary, but the peer's copy is a later state of this node's copy: the peer took over."""
     SPLIT_BRAIN = "split-brain"
     """Each copy has writes that the other does not know. The administrator chooses which counts."""
     FOREIGN = "foreign"

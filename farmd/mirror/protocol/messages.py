@@ -3,8 +3,8 @@
 
 They keep their order, but may overtake data, which has another connection: see `farmd.mirror.protocol.commands.Say`.
 
-The two nodes are upgraded one after the other, so messages only grow: a new field has a default, and an older release
-passes over it.
+The two nodes are upgraded one after the other, so a message may gain fields but never lose any. A new field has a
+default, and an older release ignores it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class BecomeTarget:
     generation: Generation
     plan: Plan
     base: Generation
-    """The generation that the target's copy has until `Done`. If everything is compared, it is a temporary one."""
+    """The generation that the target's copy has until `Done`. With `Plan.COMPARE` it is a temporary generation."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from enum import IntEnum
 
 
 class Accept(IntEnum):
-    """Which loss the administrator accepts with a promotion. Each includes the ones before it."""
+    """Which loss the administrator accepts with a promotion. Each value includes the lower values."""
 
     NOTHING = 0
     FIRST = 1
@@ -20,7 +20,7 @@ class Accept(IntEnum):
 
     @property
     def word(self) -> str:
-        """What people write for it."""
+        """The word that people give to `--accept`."""
         return self.name.lower()
 
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """What one node of a mirror must remember over a crash, and the format of the file that holds it.
 
-The file has two slots of 4 KiB, written in turn. A write that is cut damages its own slot only, so the node reads back
-the new record or the one before. The one before is good enough: nothing that needs the new record begins before that is
-durable.
+The file has two slots of 4 KiB, written in turn. An interrupted write damages only its own slot, so after a crash the
+node reads either the new record or the previous record. The previous record is safe to use, because the node acts on a
+new record only when that is durable.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ class MirrorRecord:
     """The durable state of one node.
 
     Invariants: a node whose record is not `uptodate` is never primary. The activity log covers everything in which this
-    copy may differ from one that has `generation` or one of `bases`.
+    copy may differ from a copy that has `generation` or one of `bases`.
     """
 
     mirror: bytes
     """The mirror's identity: 16 bytes, drawn when it was created."""
     node: NodeId
     generation: Generation = BLANK
-    """The generation of this copy. While it is half-synced: its last whole one, or that of `BecomeTarget.base`."""
+    """The generation of this copy. A half-synced copy keeps its last generation, or has `BecomeTarget.base`."""
     uptodate: bool = False
     was_primary: bool = False
     """The node became primary and has not resigned since."""

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A primary resigns in the planned way: the orders `demote`, `swap` and `stop`.
 
-1. It lets no application in any more. 2. It makes the data durable, also at a peer in sync. 3. It resigns. If the peer
-is lost during a swap, the order is refused, and nobody is primary afterwards.
+The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
+Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 """
 
 from __future__ import annotations
@@ -59,9 +59,10 @@ def _halt(state: MirrorState, order: Stop) -> None:
 
 
 def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
-    """Let no application in any more. If a resync or a claim is about to end, wait for that: `answer_ns` at most.
+    """Stop serving. First wait for an outstanding `UpToDate` or answer of the arbiter, `answer_ns` at most.
 
-    Else: 1. the primary resigns; 2. the peer has all data, but not the name of its generation, and cannot be promoted.
+    Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
+    and cannot be promoted.
     """
     if state.resign_order is not order:
         state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns
@@ -78,7 +79,7 @@ def resign_if_due(state: MirrorState, now_ns: int) -> None:
 
 
 def on_serving_ended(state: MirrorState) -> None:
-    """No application is in any more: make this copy durable, and the peer's if it is in sync."""
+    """No application uses the directory any more: make this copy durable, and the peer's if it is in sync."""
     if state.phase is MirrorPhase.RESIGNING:
         _make_durable(state)
 
@@ -98,8 +99,8 @@ def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
     generation = state.record.generation
     _resigned(state, Resigned(generation, handover))
     if handover and state.session is not None:
-        # With the operator's arbiter both nodes could be promoted now. So this node refuses until the peer has
-        # answered.
+        # With the operator's arbiter both nodes could be promoted now. So this node refuses a promotion until the peer
+        # has answered.
         state.handed_over = True
         state.peer_due_ns = now_ns + state.settings.answer_ns
 
@@ -123,7 +124,7 @@ def on_flushed(state: MirrorState) -> None:
 
 
 def on_lost(state: MirrorState) -> None:
-    """The peer is lost while this node resigns. Operations that wait for it fail: this node makes no claim any more."""
+    """The peer is lost while this node resigns. Suspended I/O fails: a resigning node does not claim to go on alone."""
     state.peer_sync = PeerSync.NONE
     if state.gate is AckGate.PEER:
         state.set_gate(AckGate.CLOSED)
@@ -135,8 +136,8 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
     order, state.resign_order = state.resign_order, None
     state.persist(was_primary=False)
     if message is not None:
-        # Before the gate closes, which ends the stream. Else: 1. the peer sees the stream end, and disconnects; 2. it
-        # never gets this message, and nobody takes over.
+        # Send the message before closing the gate, because that ends the stream. Otherwise: 1. the peer sees the stream
+        # end, and disconnects; 2. it never gets this message, and nobody takes over.
         state.say(message)
     state.set_gate(AckGate.CLOSED)
     if message is None and state.session is not None:

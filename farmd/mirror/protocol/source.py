@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The primary's part of a resync: it asks the peer to be its target, sends what that lacks, and ends with `Done`.
+"""The primary's part of a resync: it makes the peer its target, sends what the peer lacks, and ends with `Done`.
 
 Before `Done` the primary stops acknowledging without the peer (rule 6 in `core`). If `Done` came first: 1. the target
 is promoted; 2. the primary acknowledges one more write, which the target never gets.
@@ -17,7 +17,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 
 def reason_to_leave_peer(state: MirrorState) -> str:
-    """Why the peer's copy, which is older but whole, may be overwritten only if that is ordered; "" if it may be."""
+    """Why no resync may overwrite the peer's copy unless the administrator orders it; "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         return (
@@ -39,22 +39,23 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     record = state.record
     if theirs.generation == BLANK and record.claim is None and record.history[-1].cause is not Cause.FIRST:
         # The peer's copy was given up. The register may still name its generation, and would then deny this node's next
-        # claim to go on alone. Nobody else has a copy, so this node may claim whatever the register holds. The resync
-        # ends only when that is granted: see `finish_resync`.
+        # claim to go on alone. Only this node has a copy, so this node may claim whatever the register holds. The
+        # resync ends only when that is granted: see `finish_resync`.
         claims.claim_by_force(state, now_ns, Occasion.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
     by_log = known and state.log_usable and theirs.log_usable and not state.compare_all_next
     base = theirs.generation
     if not by_log:
         # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
-        # cut, the target's copy has the generation `base`, or its own if nothing has changed there. So both are bases.
+        # interrupted, the target has the generation `base`; if its copy is still unchanged, it keeps its old
+        # generation. So both generations become bases.
         base = Generation(0, state.draw_tag())
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.compare_all_next = True, False
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED
-    state.greet()  # first, for the target follows only a node that it knows to be primary
+    state.greet()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary
     state.peer_due_ns = now_ns + state.settings.answer_ns
     state.say(BecomeTarget(record.generation, plan, base))
     state.tell(News.RESYNC_STARTED, f"bringing {state.peer_name} up to date", plan=str(plan))
@@ -78,7 +79,8 @@ def on_sent(state: MirrorState, now_ns: int) -> None:
 def finish_resync(state: MirrorState, now_ns: int) -> None:
     """Stop acknowledging without the peer, then say `Done`. A forced claim of `begin_resync` must be granted first.
 
-    Otherwise the arbiter would promote no copy with this node's generation.
+    Otherwise: 1. the register still names the generation that was given up; 2. the peer counts as up to date, but the
+    arbiter denies its promotion.
     """
     claim = state.record.claim
     if state.peer_sync is PeerSync.SENT and not (claim is not None and claim.forced):
@@ -95,7 +97,7 @@ def on_uptodate(state: MirrorState, now_ns: int, message: UpToDate) -> None:
         # A claim of this node was granted meanwhile, so its data has a new generation.
         state.say(Done(state.record.generation, state.record.history))
         return
-    is_resynced = state.record.peer_stale  # else it had all data, and has only learnt a new generation
+    is_resynced = state.record.peer_stale  # else the peer had all data, and only learnt a new generation
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:
@@ -118,9 +120,10 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
 
 
 def on_room(state: MirrorState) -> None:
-    """There is room again on this disk, so files were removed here. A resync removes them on the peer's full disk, too.
+    """This disk has room again, so files were removed here. Let a resync remove them from the peer's full disk, too.
 
-    Only if both disks were full at once. Else the peer's may be the smaller one, and the resync would never end.
+    Do that only if both disks were full when the peer was lost. Otherwise the peer's disk may simply be smaller, and
+    the resync would never end.
     """
     if state.phase is MirrorPhase.PRIMARY and state.lost_when_full and not state.disk_failed:
         state.compare_all_next |= state.peer_hello is not None and state.peer_hello.full

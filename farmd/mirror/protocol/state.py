@@ -33,7 +33,7 @@ class MirrorSettings:
     claim_retry_ns: int = _S // 2
     """If the arbiter has not answered for this long, the node asks again."""
     answer_ns: int = 10 * _S
-    """The node disconnects a peer that owes it a message for this long."""
+    """The node disconnects the peer if an expected message has not come after this time."""
     hold_ns: int = 30 * _S
     """If neither the peer nor the arbiter answers for this long, a primary steps down, and suspended I/O fails."""
     wall_offset_ns: int = 0
@@ -53,7 +53,7 @@ class MirrorPhase(StrEnum):
     """It is to become primary, and the arbiter has not answered."""
     PRIMARY = "primary"
     RESIGNING = "resigning"
-    """It is still primary, but lets no application in any more."""
+    """The node is still primary, but waits for applications to leave and makes its data durable."""
     TARGET = "target"
     """A resync overwrites its copy, which is not to be trusted until the end."""
     SECONDARY = "secondary"
@@ -78,11 +78,11 @@ class PeerSync(StrEnum):
 
 @dataclass(slots=True, eq=False)
 class MirrorState:
-    """A node's memory. Times are when something is due; FAR_NS: never."""
+    """What one node's core remembers. Fields that end in `_ns` are deadlines; FAR_NS means never."""
 
     settings: MirrorSettings
     record: MirrorRecord
-    """It is durable when the shell has carried out `out`."""
+    """The record is durable once the shell has carried out the commands in `out`."""
     draw_tag: Callable[[], int]
     """Returns 64 random bits, not 0: the tag of a generation that this node begins."""
     out: list[Command] = field(default_factory=list)
@@ -107,22 +107,25 @@ class MirrorState:
     lost_when_full: bool = False
     """When this primary lost a peer in sync, its own disk was full, too."""
     disk_failed: bool = False
-    """This copy may lack writes, because its disk failed. It overwrites the peer's copy only if that is ordered."""
+    """This copy may lack writes, because its disk failed. This node resyncs the peer only by an order."""
     in_touch: bool = False
-    """Since its start this node was primary, or both copies had the same generation. False again when this node hears
-    that the peer goes on without it."""
+    """This node knows of no writes that it has missed.
+
+    True once it has become primary, or has had the same generation as the peer, since its start. False again when it
+    hears that the peer goes on without it.
+    """
     compare_all_next: bool = False
     """The next resync must compare everything: the administrator ordered it."""
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter."""
     resign_order: Demote | Stop | None = None
-    """The order because of which a primary resigns, or will resign: see `resigning`."""
+    """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS
     """When the primary resigns, even if an answer is missing."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `UpToDate`."""
     last_flush: int = 0
-    """The number of the last Flush. The end of an earlier one proves nothing."""
+    """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
     lost_register: Register | None = None
     """A register that lost this primary's generation. This node rewrites it when the peer has answered `UpToDate`."""
     claim_at_ns: int = FAR_NS

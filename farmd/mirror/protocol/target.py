@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The secondary's part: a resync makes it a target and then up to date; it takes over when the primary hands over."""
+"""The secondary's part: it receives a resync as its target, and takes over when the primary hands over."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
     """This copy is whole: a resync had not changed it, or the shell took it back to its last whole state.
 
-    The peer's copy has continued this one, so the peer lacks nothing that this node has.
+    The peer's copy is a later state of this copy, so the peer lacks nothing that this node has.
     """
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return
@@ -93,7 +93,7 @@ def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
 def on_touched(state: MirrorState, path: str) -> None:
     """Other programs may have changed this copy. A secondary may be promoted again when all of its copy was compared.
 
-    A node that follows no primary may have the only copy, so it may still be promoted.
+    A node without a primary may hold the only copy of the data, so it may still be promoted.
     """
     text = f"{path} was uncovered by somebody, and the copy could be written: everything is compared"
     state.tell(News.MOUNTED_AGAIN, text, path=path)
