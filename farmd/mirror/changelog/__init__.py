@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The activity log: names what the secondary may lack of the primary's files. A change begins only when it is named."""
+"""The activity log: names what the secondary may lack of the primary's files. Each change waits for its entry."""

@@ -55,7 +55,7 @@ class Batch:
     fine: dict[Zone, int] = field(default_factory=dict)
     """These blocks changed: send them."""
     suspect: dict[Zone, int] = field(default_factory=dict)
-    """These blocks may have changed: compare them, and send those that differ."""
+    """These blocks may or may not have changed: compare them, and send those that differ."""
     last_seen: dict[bytes, Place] = field(default_factory=dict)
     """By the file's handle."""
 
@@ -75,9 +75,9 @@ class ActivityLog:
         self._paired = False
         self._covers_unsynced = False
         self._number = 0
-        """Of the event that is being handled."""
+        """The number of the event that is being handled."""
         self._everything: int | None = None
-        """If everything may differ: the last event for which that is so. None: only the zones may differ."""
+        """While the log says "everything": the number of the last event that this covers. Otherwise None."""
         self._fine: dict[Zone, int] = {}
         self._suspect: dict[Zone, int] = {}
         """As in `Batch`."""
@@ -87,7 +87,7 @@ class ActivityLog:
         self._unlogged: set[Zone] = set()
         """Zones with fine events that the journal does not have yet."""
         self._sending = Batch()
-        """What a resync has taken, until both disks have it."""
+        """The blocks that a resync has taken to send. They stay here until both disks have them."""
         self._last_seen: dict[bytes, Place] = {}
         self._lines: list[Line] = []
         """New lines for the journal."""
@@ -203,8 +203,9 @@ class ActivityLog:
     def cool(self) -> None:
         """Replace each hot mark by the blocks that are known to differ. A zone without such blocks leaves the log.
 
-        Call it between two changes, at the moment from which on the data path announces every zone anew. While the peer
-        is attached it does nothing: until `checkpointed`, a change may be in the page caches only.
+        Call it at the event ANNOUNCING_AGAIN: no change is under way then, and the data path reports every zone anew
+        afterwards. While the peer is attached it does nothing: until `checkpointed`, a change may be in the page caches
+        only.
         """
         if self._paired:
             return
@@ -216,7 +217,7 @@ class ActivityLog:
         self._unlogged.clear()
 
     def write_to(self, journal: JournalWriter) -> None:
-        """Write all that is new. The changes that wait for it may begin then. Raises OSError."""
+        """Write the new lines, or a snapshot, to the journal. Then the waiting changes may begin. Raises OSError."""
         if not self.wants_snapshot and not journal.wants_snapshot:
             lines = self.drain()
             if not lines or journal.append(lines):
@@ -313,7 +314,7 @@ class ActivityLog:
         return zone in self._hot or zone in self._suspect or zone in self._sending.suspect
 
     def _update(self, zone: Zone) -> None:
-        """Write to the journal what is known of `zone` now. Drop the zone if nothing is."""
+        """Write the current mark of `zone` to the journal. Drop the zone if none of its blocks may differ."""
         mark = Mark(zone, self._known(zone), self._is_suspect(zone))
         if mark.mask or mark.compare:
             if self._written.marks.get(zone) != mark:

@@ -2,12 +2,12 @@
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
 A half holds one *edition*: a snapshot of the whole bitmap, then lines that change it. When the half is full, the next
-edition begins in the other one. The reader takes the newest half whose snapshot is whole, and applies its blocks up to
+edition begins in the other half. The reader takes the newest half whose snapshot is whole, and applies its blocks up to
 the first bad one. No block is written twice in one edition, so a torn write spoils only a block on which no change
 relied.
 
 The writer must keep two promises. A change begins only when the block that names its zone is durable, *and all blocks
-before it*. A line that removes blocks from a zone is written only when both disks have the same contents there.
+before it*. A line that clears bits of a zone is written only when both disks have the same contents there.
 """
 
 from __future__ import annotations

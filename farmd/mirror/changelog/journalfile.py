@@ -80,7 +80,8 @@ def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> None:
             try:
                 file.read()
             except JournalDamaged:
-                # The new file begins at edition 1. A reader could take an old block for newer than the new ones.
+                # Start with a new file. Editions begin at 1 again, so a reader could take a block left in the old file
+                # for the newest edition.
                 os.unlink(path)
                 file.close()
                 file = JournalFile(path, mirror)
@@ -98,7 +99,7 @@ def load(path: Path, mirror: bytes) -> Bitmap:
 
 
 def _make(path: Path) -> None:
-    """Fill the file with zeros, so that no later write needs new room. It gets its name when all of it is durable."""
+    """Fill the file with zeros, so that no later write needs new room. Rename it into place when it is durable."""
     new = path.with_name(f"{path.name}.new")
     with scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)) as fd:
         zeros = bytes(1 << 20)

@@ -3,7 +3,8 @@
 
 The first thread writes the data path's events to the journal and confirms them. Changes wait for that. The second
 thread keeps the number of hot zones low, by a checkpoint of both nodes, or by `ActivityLog.cool` while the peer is
-away. For that it waits for changes under way, and these may wait for the first thread. So it needs a thread of its own.
+away. One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for
+the first thread.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class LogKeeper:
         self._lock = threading.Lock()
         """For the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()
-        """What to do at the next ANNOUNCING_AGAIN events, one at each."""
+        """Actions that wait for a moment between two changes. Each ANNOUNCING_AGAIN event runs the oldest action."""
         self._wants_room = threading.Event()
         self._over = threading.Event()
         self._checkpointing = threading.Lock()
@@ -114,7 +115,7 @@ class LogKeeper:
 
     @contextmanager
     def changing(self) -> Iterator[ActivityLog]:
-        """The log, to be changed. At the end of the context the journal has the change. Raises OSError."""
+        """Lock the log, so that the caller can change it. Leaving the context writes the journal. Raises OSError."""
         with self._lock:
             yield self._log
             self._log.write_to(self._file)
@@ -249,8 +250,8 @@ class LogKeeper:
     def _do_between_changes(self, act: Callable[[], None]) -> None:
         """Run `act` in the thread that takes events, at a moment between two changes.
 
-        Raises KernelError if that thread hangs or has ended. Then `act` does not run later either: nobody would send
-        what it takes out of the log.
+        Raises KernelError if that thread hangs or has ended. Then `act` is cancelled. If it ran later, it could take
+        zones out of the log that no resync sends.
         """
         done, given_up = threading.Event(), False
 

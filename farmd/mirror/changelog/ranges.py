@@ -16,7 +16,8 @@ Range = tuple[int, int]
 def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[list[Range], list[Range]]]:
     """These ranges of an open file in groups: (what holds data, what is a hole). At least one group, maybe empty.
 
-    A group has at most `limit_bytes` of data, and holes of any length: a file of 16 TiB may be one. Raises OSError.
+    A group has at most `limit_bytes` of data, and holes of any length: a file may be one hole of 16 TiB. Raises
+    OSError.
     """
     data: list[Range] = []
     holes: list[Range] = []
@@ -39,7 +40,7 @@ def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[l
 
 
 def _next_data(file: int, offset: int, end: int) -> tuple[int, int]:
-    """The next whole blocks between `offset` and `end` of which some hold data; (end, end): none."""
+    """Start and end of the next data between `offset` and `end`, rounded out to blocks; (end, end) if there is none."""
     try:
         start = os.lseek(file, offset, os.SEEK_DATA)
         stop = os.lseek(file, start, os.SEEK_HOLE)

@@ -71,7 +71,7 @@ class Mark(NamedTuple):
 
 
 class EverythingMark(NamedTuple):
-    """A line of the journal. `on`: everything may differ. Otherwise only what other lines name, from now on."""
+    """A line of the journal. `on`: everything may differ. Not `on`: from here on only the marked zones may differ."""
 
     on: bool
 
@@ -107,7 +107,7 @@ def touched(handle: bytes, offset: int, length: int) -> dict[Zone, int]:
 
 @dataclass(slots=True)
 class Bitmap:
-    """In what the copies may differ: the result of all lines of the journal, applied in order."""
+    """Where the copies may differ: the result of all lines of the journal, applied in order."""
 
     marks: dict[Zone, Mark] = field(default_factory=dict)
     everything: bool = False

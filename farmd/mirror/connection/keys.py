@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The certificates by which the nodes of a mirror know each other. An authority of the mirror's own signs them."""
+"""The certificates by which the nodes of a mirror know each other. The mirror's own authority signs them."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Keys:
         return context
 
     def for_data_path(self, peer: int) -> dict[str, str]:
-        """The files and the peer's name, as orders to the data path's process have them."""
+        """The paths of the key files and the peer's name, as fields for an order to the data path's process."""
         files = {"certificate": CERTIFICATE, "key": KEY, "authority": AUTHORITY}
         return {what: str(self.folder / file) for what, file in files.items()} | {"peer_name": node_name(peer)}
 
@@ -117,8 +117,8 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
     """Make the keys for all mirrors of a farm's modules, if `secrets` have changed. Raises OSError.
 
     Every node has the farm's secrets, and derives the same authorities from them without asking the others. The first
-    secret's authority signs the certificates. All of them are trusted, so the nodes still know each other while the
-    farm's key changes.
+    secret's authority signs the certificates. Nodes trust the authorities of all secrets, so they still accept each
+    other while the farm's key changes.
     """
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec

@@ -50,8 +50,8 @@ class ConnectionKind(IntEnum):
 class MirrorPeer:
     """Connects to the other node, accepts its connections, and exchanges messages with it.
 
-    There is one control connection at a time. Each has a number, its *session*, and what comes over an earlier one is
-    ignored.
+    There is one control connection at a time. Each control connection has a number, its *session*. Messages of an
+    earlier session are ignored.
     """
 
     def __init__(self, config: MirrorConfig, keys: Keys | None, post: Callable[[on.Event], None]) -> None:
@@ -63,7 +63,7 @@ class MirrorPeer:
         self.on_socket: Callable[[ConnectionKind, int, socket.socket], None] = lambda _, __, sock: sock.close()
         """Takes the connections that are not for control, with their tokens."""
         self.handlers: dict[str, Callable[[Message], None]] = {}
-        """What takes the messages between the two shells, by their kind."""
+        """The handler for each kind of message from the peer's shell."""
         self.control: Control | None = None
         """The present control connection; None while the peer is lost."""
         self.session = 0
@@ -71,7 +71,7 @@ class MirrorPeer:
         self.hello: Hello | None = None
         """What the peer last said of itself over the present connection."""
         self.trouble = ""
-        """Why the last attempt to connect, by either node, failed, or the connection broke; for people."""
+        """For people: why the connection broke, or why the last attempt of either node to connect failed."""
         self.barred = ""
         """Why this node takes no new connection now; "" if it does."""
 
@@ -97,7 +97,7 @@ class MirrorPeer:
 
     async def _follow(self, control: Control) -> None:
         """Take messages from a new control connection until it ends."""
-        if self.barred:  # since the greeting
+        if self.barred:  # it may have been set since the greeting
             control.close(self.barred)
             return
         self.drop("the peer connected anew")
@@ -205,7 +205,8 @@ class MirrorPeer:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
             why = "it was silent" if isinstance(error, TimeoutError) else str(error)
-            if why or not self.trouble:  # Who breaks off may have lost its power; why it was lost before says more.
+            # A caller that breaks off may have lost power. Keep the earlier reason then, which says more.
+            if why or not self.trouble:
                 self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"
             sock.close()
 
@@ -227,6 +228,6 @@ class MirrorPeer:
             try:
                 check_name(secured, name)
             except PeerError:
-                transport.abort()  # Else asyncio keeps it, and its descriptor's number.
+                transport.abort()  # Else asyncio keeps the transport registered under its descriptor's number.
                 raise
         return Control(reader, asyncio.StreamWriter(transport, protocol, reader, loop), self.config.peer_timeout_s)

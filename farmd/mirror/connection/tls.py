@@ -56,7 +56,7 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
 
 
 def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
-    """Copy bytes in both directions. One thread does both, because two must not use one TLS connection."""
+    """Copy bytes in both directions. One thread does both: two threads must not share a TLS connection."""
     plain.setblocking(False)
     tls.setblocking(False)
     out, into = b"", b""  # from plain to TLS, from TLS to plain

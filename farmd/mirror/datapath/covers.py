@@ -7,13 +7,13 @@
     FOLDER/copy     the same, read-only, for people
 
 `apart` is a file system of its own. Programs that change files all over a disk do not enter it: `find / -xdev ... -exec
-chown` would else change the copy without the mirror.
+chown` would otherwise change the copy without the mirror.
 
 Without a cover: 1. a database starts before its mirror, and writes to the bare directory; 2. the peer never gets these
 writes, and the next failover loses them. With it, the database finds no data and fails at once.
 
-With several directories, each has a folder with its name below `backing` and `copy`. These are there while the node
-runs. The cover stays when it is stopped.
+With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
+only while the node runs. The cover stays when the node is stopped.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
     bare = []
     for path in config.paths:
         with _explained(path):
-            if is_covered(path) and (path / NOTICE).read_text() == text:  # else it is of another mirror
+            if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
             if found := users(path):
                 raise _in_use(path, found)
@@ -79,7 +79,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:
     """Mount the bare directories in `folder`, without uncovering them. Only with the node's lock held."""
-    close_copies(folder)  # of a run that was killed: the directory's file system may be another one now
+    close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
         mount_room(folder / APART)
@@ -115,7 +115,7 @@ def close_copies(folder: Path) -> None:
 
 @contextmanager
 def closed_after_failure(folder: Path) -> Iterator[None]:
-    """If the node cannot start, close the copies. Else nobody could unmount a wrong disk that is at the directory."""
+    """If the node cannot start, close the copies. Their mounts would keep a wrongly mounted disk in use."""
     try:
         yield
     except (FarmError, OSError):
@@ -151,7 +151,7 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
 
 def _hides(found: list[Mount], *, is_image: bool) -> bool:
     """Whether the mounts at a path leave no way to the bare directory: the uppermost is a cover or the mirror's own."""
-    if is_image:  # The primary's is an ordinary file system.
+    if is_image:  # On the primary the uppermost mount is the image's ext4, so look for a cover below it.
         return any(map(_is_cover, found))
     return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FILE_SYSTEM)
 

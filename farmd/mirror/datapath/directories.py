@@ -124,7 +124,8 @@ def _open(path: Path) -> int:
 def check_own(config: MirrorConfig) -> None:
     """Raise Refused if a directory was a mount point when the mirror was created, and nothing is mounted there now.
 
-    Otherwise: 1. the empty directory below counts as this node's copy; 2. a resync deletes the peer's files to match.
+    Without this check: 1. the empty directory below counts as this node's copy; 2. a resync deletes the peer's files to
+    match.
     """
     for each in config.directories:
         if each.own_mount and all(mount.source == covers.SOURCE for mount in layers(Path(each.path))):

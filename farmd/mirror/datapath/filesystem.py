@@ -114,7 +114,10 @@ class Stats:
 SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"
 """The next step where only the log says more. The data path does not know its mirror's name."""
 _NAMELESS = 4096
-"""At most this many files are reported at once. A change of a further one loses the peer, which connects again."""
+"""Most files that `nameless` returns.
+
+If a file beyond those changes, the data path drops the peer, which connects again.
+"""
 
 
 class MirrorFileSystem:
@@ -173,7 +176,7 @@ class MirrorFileSystem:
         link = tls.handle if tls else self._ffi.NULL
         code = self._lib.mirror_attach(self._fs, fd, link, session, epoch)
         self._check(code, "the peer", "Only a mirror without a peer can take one, under a new session number.")
-        self._tls = tls  # the stream before this one has ended, so its TLS is freed now
+        self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
         """Acknowledge changes without the peer, also those that wait for it now. Only after the arbiter agreed."""
@@ -192,7 +195,7 @@ class MirrorFileSystem:
         self._lib.mirror_freeze(self._fs)
 
     def thaw(self) -> None:
-        """Let changes begin again."""
+        """Resume the changes that `freeze` has suspended."""
         self._lib.mirror_thaw(self._fs)
 
     def nameless(self) -> set[bytes]:

@@ -49,7 +49,8 @@ def make(directory: Path, size_bytes: int) -> None:
     try:
         with new.open("xb") as file:
             file.truncate(size_bytes)
-        # Lazy initialisation would write zeros later, and all of them would go to the peer. A sparse file has them.
+        # Lazy initialisation would write zeros later, and all would go to the peer. A sparse file already reads as
+        # zeros.
         extended = "lazy_itable_init=0,lazy_journal_init=0"
         command = ["mkfs.ext4", "-q", "-F", "-b", str(BLOCK_BYTES), "-E", extended, str(new)]
         subprocess.run(command, check=True, capture_output=True, text=True)
@@ -79,7 +80,8 @@ class Image:
     def mount(self) -> bool:
         """Mount the ext4 at the directory; it replays its journal. False: it is mounted already. Raises KernelError.
 
-        Two threads may call this at once. Mounted twice, through two loop devices, it would overwrite itself.
+        Two threads may call this at once. The lock prevents two mounts through two loop devices, which would corrupt
+        the image.
         """
         with self._mounting:
             if self.is_mounted():

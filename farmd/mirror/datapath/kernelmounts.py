@@ -117,7 +117,7 @@ def _mounts() -> Iterator[tuple[Path, Mount]]:
 
 
 def bind(source: Path, directory: Path) -> None:
-    """Show at `directory` what is at `source`. Later mounts below one do not appear at the other.
+    """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
 
     Raises OSError; then nothing was mounted.
     """
@@ -136,13 +136,13 @@ def bind_read_only(source: Path, directory: Path) -> None:
 
 
 def remount(directory: Path, *, read_only: bool) -> None:
-    """Let nobody write at this mount any more, or let them. Its other restrictions stay. Raises OSError."""
+    """Make this mount read-only or writable. Its other restrictions stay. Raises OSError."""
     kept = os.statvfs(directory).f_flag & (_NOSUID | _NODEV | _NOEXEC)
     _mount(None, directory, None, _REMOUNT | _BIND | kept | (_READ_ONLY if read_only else 0))
 
 
 def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
-    """Show at `directory` what lies at `source` below the uppermost mounts for which `above` is true. These stay.
+    """Bind at `directory` what is hidden at `source` by the uppermost mounts that match `above`. Those mounts stay.
 
     Raises OSError.
     """
@@ -155,7 +155,7 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
 
 
 def _open_below(source: Path, count: int) -> int:
-    """Copy the mount at `source` from which `count` others were taken off in a mount namespace of this thread."""
+    """In a new mount namespace for this thread, unmount `count` mounts at `source`, and copy the mount below them."""
     libc.call("unshare", _NEW_MOUNTS)
     _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)
     for _ in range(count):

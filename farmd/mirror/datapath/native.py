@@ -48,5 +48,5 @@ def punch(fd: int, offset: int, length: int) -> None:
 
 
 def hold_received(ms: int) -> None:
-    """Let no stream that this process receives change anything for `ms` milliseconds from now on; 0: end that."""
+    """Pause every stream that this process receives, for `ms` milliseconds from now; 0: resume at once."""
     library()[1].receiver_hold(ms)

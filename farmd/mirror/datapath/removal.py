@@ -4,8 +4,8 @@
 FOLDER, which holds the node's settings and records, is deleted. The replicated directories keep their files and are
 ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount.
 
-After a node was killed, a directory's files can still be reached through a mount below FOLDER. If FOLDER were deleted
-then, they would be deleted, too.
+After a node was killed, a directory's files can still be reached through a mount below FOLDER. Deleting FOLDER then
+would delete those files, too.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ def remove(folder: Path) -> None:
 def delete(folder: Path) -> None:
     """Delete a mirror's folder. Raises Refused if anything is mounted there: its files would be deleted, too.
 
-    The settings go first. So after a power cut the mirror is there as a whole, or nobody takes the rest for a mirror.
+    The settings are deleted first. So after a power cut the folder is either a complete mirror, or has no settings and
+    does not count as a mirror.
     """
     if stays := mounted_in(folder.resolve()):
         cause = f"it is not deleted, because something is mounted at {', '.join(map(str, stays))}"

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the peer and the arbiter to new addresses while the node runs, and looks whether the register is still there.
+"""Follows the peer and the arbiter to new addresses while the node runs, and checks that the register is not lost.
 
-If the nodes asked different registers, both could be told to be primary. So the secondary changes first and tells the
-primary, which then changes, too. It writes its generation there (`farmd.mirror.protocol.claims.rewrite_register`).
+If the nodes asked different arbiters, both nodes could become primary. So the secondary changes to the new arbiter
+first, and tells the primary. Then the primary changes, too, and claims the new register
+(`farmd.mirror.protocol.claims.rewrite_register`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from farmd.mirror.protocol.state import MirrorPhase
 
 _LOOK_S = 2.0
 _READ_S = 10.0
-"""Between two readings of a register that is as it should be."""
+"""Seconds between two readings of the register, while it holds this node's generation."""
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
@@ -64,12 +65,13 @@ class AddressWatch:
             shell.arbiter = arbiters.make(shell.config, shell.folder, shell.files.keys)
             self._read_at_s = 0.0
             if shell.arbiter_silence() is not None:
-                shell.trouble = ""  # that the old arbiter does not answer
+                shell.trouble = ""  # it said that the old arbiter does not answer
             if now.record.uptodate:
                 shell.arbiter.follow(now.record.generation)
             shell.core.arbiter_changed(wanted == "operator")
         if control is not None:
-            # `wants` is for a peer with an older farmd, which else believes that this node knows no `voters:`.
+            # Only a peer with an older farmd reads `wants`. Without it, that peer assumes that this node cannot use a
+            # `voters:` arbiter.
             control.say({"shell": "register", "place": shell.config.arbiter, "wants": new.arbiter})
         if shell.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == shell.config.arbiter):
             return

@@ -34,7 +34,7 @@ from farmd.registers.voters import VoterConnections, VotersStore
 
 
 class Arbiter(Protocol):
-    """Without an answer methods raise OSError or FarmError. The arbiter may grant the claim all the same."""
+    """Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway."""
 
     async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
         """Have the arbiter decide on `claim`. `ordered`: it carries out an administrator's order."""
@@ -47,7 +47,7 @@ class Arbiter(Protocol):
 
 
 class OperatorArbiter:
-    """A register in a file of this node, which only this node changes: the administrator decides between the two."""
+    """A register in a file of this node, which only this node changes: the administrator chooses the primary."""
 
     def __init__(self, path: Path, mirror: bytes, me: NodeId) -> None:
         self._path, self._mirror, self._me = path, mirror, me

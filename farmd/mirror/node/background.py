@@ -16,7 +16,7 @@ Message = dict[str, Any]
 
 
 class Background:
-    """Work of one kind, one at a time."""
+    """Runs one kind of work in a thread, one job at a time."""
 
     def __init__(self, what: str, send: Callable[[Message], None]) -> None:
         self._what, self._send = what, send
@@ -25,7 +25,7 @@ class Background:
         """The last work has ended, so the next may begin. Set this to give up work that goes on."""
 
     def begin(self, work: Callable[..., Message], *fds: int) -> None:
-        """Start `work`, which returns the event that reports its end. Raises ValueError if the last one goes on.
+        """Start `work`, which returns the event that reports its end. Raises ValueError if work is running.
 
         `work` gets a copy of each descriptor, and closes it.
         """

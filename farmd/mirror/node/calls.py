@@ -48,9 +48,12 @@ class NodeCalls:
         self._tasks.start(self._hand_over(force=question["shell"] == "asks"))
 
     async def _hand_over(self, *, force: bool) -> None:
-        """Hand over: the peer has the clients, and has asked farmd on this node in vain to end the application.
+        """Hand over at the peer's request.
 
-        Without `force` only if no program uses the files: farmd does not run here, and the application has ended.
+        The peer has the clients, and has asked this node's farmd in vain to end the application.
+
+        Without `force`, hand over only if no program uses the files. That is for the case that farmd does not run here,
+        and the application has ended.
         """
         with contextlib.suppress(FarmError):  # The peer asks again.
             await self._carry_out("swap", {"force": force})

@@ -98,14 +98,14 @@ class ChildProcess:
         self.on_event({"event": "gone"})
 
     def _fail_orders(self) -> None:
-        """Let the orders fail that wait for an answer: none will come."""
+        """Fail all orders that wait for an answer: the child will not answer any more."""
         for answered in self._waiting.values():
             if not answered.done():
                 answered.set_exception(ConnectionResetError("the process is gone"))
 
 
 class SpareChild:
-    """A child process that runs already, so that no promotion waits for the start of one."""
+    """A child process that runs already, so that a promotion does not wait for a process to start."""
 
     def __init__(self, *inherited: int) -> None:
         self._inherited = inherited
@@ -115,7 +115,7 @@ class SpareChild:
         self._next = asyncio.create_task(ChildProcess.start(*self._inherited))
 
     async def take(self) -> ChildProcess:
-        """Return the spare child, and start the next one, also after one that could not be started."""
+        """Return the spare child. Start the next spare child, even if this child failed to start."""
         try:
             return await self._next
         finally:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A clone of a directory that somebody writes in: each round copies what has changed since the one before.
+"""Clones a directory while it is being written. Each round copies what has changed since the previous round.
 
 The last round has to run while nothing changes. Then the clone is what the directory is at that moment.
 """
@@ -21,7 +21,7 @@ from farmd.mirror.node.snapshot import FICLONE, can_share
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000
-"""The kernel's clock of files is coarse: a file may change again without a newer time for so long."""
+"""File times are coarse: for this long after a change, a file may change again and keep the same ctime."""
 _RESERVE = 0.05
 """This part of a file system stays free: the mirror has to go on writing there."""
 
@@ -32,7 +32,7 @@ class DirectoryClone:
     def __init__(self, source: Path, place: Path) -> None:
         """Make the empty folder `place`. Raises OSError. Ask `check_room` before the first round."""
         self._source, self.place = source, place
-        # Only one file system shares blocks. `source` may be a mount point, and `place` is beside it.
+        # Files share blocks only within one file system. If `source` is a mount point, `place` is on another.
         self.shares = can_share(place) and place.stat().st_dev == source.stat().st_dev
         self._known: dict[str, tuple[int, int, int]] = {}
         """By path: inode number, type and time of the last change when it was copied."""
@@ -103,7 +103,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
 
 
 def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
-    """Only blocks that differ are written, and none that are empty."""
+    """Share the source's blocks if possible. Otherwise write only blocks that differ, so that holes stay holes."""
     with source.open("rb", buffering=0) as old, open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
             fcntl.ioctl(new, FICLONE, old.fileno())

@@ -36,7 +36,7 @@ class Job:
 
 
 class Comparisons:
-    """Starts comparisons. `job` is the running one, or else the last one."""
+    """Starts comparisons. `job` is the running comparison, or else the last that ran."""
 
     def __init__(
         self,
@@ -135,7 +135,7 @@ class Comparisons:
                     raise
                 await asyncio.sleep(look)  # applications go on meanwhile
         counters |= {"errors": again["errors"], "files_changing": again["files_changing"]}
-        return counters, list(dict.fromkeys(found))  # a new directory is looked at by its name, and by what is in it
+        return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
         self._resync.running = RunningWork(mode.name.lower())

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks that a replicated directory is still the one that the node's record describes.
 
-1. Somebody replaces the disk or makes the directory anew, and the record still says that the copy is whole. 2. The node
-is promoted with the empty directory, and the peer deletes its files to match. So the node remembers each directory's
-inode number and time of birth. The file system sets both, and nobody can change them. They survive reboots and renames.
-A directory that was restored from a backup has new ones.
+Without this check: 1. Somebody replaces the disk or makes the directory anew, and the record still says that the copy
+is whole. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the node
+remembers each directory's inode number and time of birth. The file system sets both, and nobody can change them. They
+survive reboots and renames. A directory that was restored from a backup has a new identity.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class DirectoryIdentity:
 def check(folder: Path, directories: Mapping[str, int], *, is_part: bool) -> None:
     """Compare `directories` (descriptors by path) with the identities that `folder` remembers, and remember new ones.
 
-    `is_part`: the node's record describes their content. Raises Refused if a directory was replaced since then, and
-    FarmError if the remembered identities cannot be read.
+    `is_part`: the directories already hold a copy of the mirror, according to the node's record. Raises Refused if a
+    directory was replaced since then, and FarmError if the remembered identities cannot be read.
     """
     path = folder / FILE
     found = [identity(fd) for fd in directories.values()]
@@ -64,7 +64,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
     try:
         return [DirectoryIdentity(int(inode), int(born_ns)) for inode, born_ns in json.loads(path.read_bytes())]
     except FileNotFoundError:
-        return []  # a person has removed it, as the next step below says
+        return []  # the administrator has removed the file, as the error below advises
     except (OSError, ValueError, TypeError) as error:
         step = "Find out what happened to that disk; remove the file if the directory is the one that it always was"
         raise FarmError(str(path), f"it cannot be read: {error}", step) from error

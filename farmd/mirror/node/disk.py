@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of a node's record, which it needs after a crash. Also notices what the copy's disk refuses."""
+"""The file of a node's record, which it needs after a crash. Also notices a full or read-only disk."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 RECORDS = "records"
 """The folder for what the receiving process writes besides the copy: the checksum engine's records, and marks."""
 _NO_ROOM_BYTES = 64 << 20
-"""With less free space a disk counts as full. For a small disk the limit is 3 %, of which ext4 keeps 2 % for itself."""
+"""With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _LOOK_S = 1.0
 
 

@@ -157,9 +157,9 @@ class Mounting:
     # ---- inside ----
 
     def _find_names(self) -> None:
-        """Search all directories for the files of which the data path knows no name, and tell it the names.
+        """Search all directories for files whose names the data path does not know, and tell it those names.
 
-        It needs them to tell a new peer which file it means. The search may take long, so it runs first while
+        The data path identifies a file to a new peer by name. The search may take long, so it runs first while
         applications write, and again when changes are frozen.
         """
         if wanted := self._fs.nameless():

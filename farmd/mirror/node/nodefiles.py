@@ -19,10 +19,10 @@ class NodeFiles:
     """What a node has open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Raises FarmError or OSError if the node cannot start. Then no directory of it stays mounted in `folder`."""
+        """Raises FarmError or OSError if the node cannot start. Then no bare directory stays mounted in `folder`."""
         self.keys = Keys(Path(config.keys)).check(config.node) if config.keys else None
         self.lock = directories.lock(folder / "lock")
-        """No other run of this node can change the copy until this descriptor and those of its children are closed."""
+        """Keeps other runs of this node out, until this process and all its children have closed the descriptor."""
         self.image = Image(Path(config.directory), folder) if config.image_bytes else None
         if self.image is not None:
             self.image.drop()
@@ -30,8 +30,9 @@ class NodeFiles:
         self.record = disk.RecordFile(folder / "record")
         is_part = self.record.record is not None and self.record.record.generation != BLANK
         if is_part and not all(map(covers.is_covered, config.paths)):
-            # 1. The server boots, and covers the directory. 2. Its disk is mounted over the cover (`nofail`), and a
-            # database starts there. 3. This node covers it again. No log names what the database has written.
+            # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
+            # disk is mounted over the cover (`nofail`), and a database starts there. 3. This node covers it again. No
+            # log names what the database has written.
             replace_file(folder / REPAIRING, b"")
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)

@@ -21,18 +21,24 @@ from farmd.mirror.resync.logresync import differences_by_path
 
 FILE = "journal"
 REPAIRING = "repairing"
-"""This file exists while everything has to be compared: from the start of a repair to its end, as no log names files
-that are half repaired; and after programs could write to the bare directory."""
+"""While this file exists, the next resync must compare everything.
+
+It exists during a repair, because no log names half-repaired files. The node also makes it at its start if programs
+could write to the bare directory.
+"""
 UNTRUSTED = "records/untrusted"
-"""This file is made when the copy's disk fails a write, here or by the receiving process (`cext/mirror/syncs.c`). It
-is removed when a resync has read the whole copy from the disk and made it equal."""
+"""This file says that the copy's disk has failed a write.
+
+The agent or the receiving process (`cext/mirror/syncs.c`) makes it. It is removed when a resync has read the whole copy
+from the disk and made it equal.
+"""
 
 
 class NodeJournal:
     """One node's journal and marks. What a method writes is durable on return. Every method may raise OSError."""
 
     def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = ()) -> None:
-        """A journal made with other `excluded` patterns counts as damaged: it lacks the files that they excluded."""
+        """A journal made with other `excluded` patterns counts as damaged: it lacks changes to files excluded then."""
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
@@ -105,8 +111,9 @@ class NodeJournal:
     def cover_unsynced(self) -> None:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
 
-        A power loss could take that, and no log names it. The caller begins to sync the copy at once, which takes
-        seconds; then the journal says less again. To list the exact zones would cost a note on every write.
+        A power loss could take that data, and no log names it. The caller begins to sync the copy at once, which takes
+        seconds. After the sync the journal names only single zones again. Listing the exact zones instead would cost
+        the secondary a note for every write.
         """
         try:
             bitmap = load(self.path, self.owner)
@@ -119,7 +126,7 @@ class NodeJournal:
 
     @property
     def is_repairing(self) -> bool:
-        """Whether a repair runs, or was cut and everything has not been compared since."""
+        """Whether the file REPAIRING exists: a repair runs, or a comparison of everything is still due."""
         return self._repair_mark.exists()
 
     @property

@@ -42,7 +42,7 @@ _LOOK_S = 1.0
 DRAIN_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_DRAIN_S = 1.0
-"""... if the order was given with `force`: a module's application has ended, and a shell may still be there."""
+"""As DRAIN_S, for an order with `force`: the application has ended, but a user's shell may still use the directory."""
 
 
 class PrimarySide:
@@ -66,7 +66,7 @@ class PrimarySide:
         self._mounted = False
         self._unmounting = False
         self._uncovered: set[str] = set()
-        """Directories that were uncovered; the log does not say "everything" yet."""
+        """Directories that were found uncovered, until the activity log says "everything" because of them."""
         self._is_touched = False
         """A directory was uncovered, and programs may still work in the bare copy."""
         self._paired = False
@@ -176,7 +176,7 @@ class PrimarySide:
         self._post(ServingEnded())
 
     async def watch(self, tell: Callable[[Tell], None]) -> None:
-        """Mount again what somebody unmounts: covers, and a primary's directory."""
+        """Every second, check the covers and a primary's directory, and mount again what was unmounted."""
         while True:
             await asyncio.sleep(_LOOK_S)
             try:
@@ -191,8 +191,8 @@ class PrimarySide:
     async def keep_covered(self) -> None:
         """Cover again what somebody uncovered. Raises Refused if programs work in the bare copy since then.
 
-        This node takes no peer until these programs are gone. Else: 1. everything is compared; 2. the programs go on
-        writing, and both copies count as equal.
+        This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
+        everything and ends; 2. the programs go on writing to the bare copy, while both copies count as equal.
         """
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
         if self._uncovered:
@@ -283,7 +283,7 @@ class PrimarySide:
     async def resync_from_log(
         self, zones: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
     ) -> Message:
-        """Send the peer what the activity log names, and attach it. Raises FarmError: LogWrong if the log is wrong."""
+        """Send the peer what the activity log names, then attach the stream. Raises LogWrong, FarmError."""
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
         ended = self._begins("resync")
@@ -322,7 +322,10 @@ class PrimarySide:
         await asyncio.to_thread(image.drop)
 
     async def _do_if_mounted(self, verb: str, **order: Any) -> Message:
-        """Give the data path an order. Returns {} if there is none, or if it fails: its end is an event of its own."""
+        """Give the data path an order.
+
+        Returns {} if nothing is mounted or the order fails. If the data path has died, a separate event reports that.
+        """
         if self._child is not None and self._mounted:
             with contextlib.suppress(KernelError):
                 return await self._child.do(verb, **order)

@@ -8,7 +8,7 @@ Orders:
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
   because a confined process cannot read the journal.
-- `receive`: apply the stream of changes. `hold` lets it wait for some milliseconds.
+- `receive`: apply the stream of changes. `hold` pauses the stream for some milliseconds.
 
 Events: `progress` during a pass, `found` with its findings, `passed` at the end of a pass or resync, and `ended` at the
 end of the stream.

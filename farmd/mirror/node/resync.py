@@ -34,7 +34,7 @@ from farmd.mirror.resync.frames import LogWrong
 _log = logging.getLogger(__name__)
 ANSWER_S = 30.0
 _QUICK_S = 0.25
-"""If a pass takes less than this many seconds, the next one is the last."""
+"""If a pass takes less than this many seconds, the next pass is the last."""
 _ROUNDS = 5
 PROBE_BYTES = 8 << 20
 READS = 8
@@ -92,7 +92,7 @@ class Resync:
 
     @property
     def gives_way(self) -> bool:
-        """Whether work runs that must not slow down applications too much."""
+        """Whether a resync or comparison runs while applications write, so that it may have to be throttled."""
         return self.running is not None and not self.running.suspends_changes
 
     async def pace(self, rate_bytes_s: int) -> None:
@@ -151,7 +151,7 @@ class Resync:
         self.running = RunningWork("resync from the log")
         try:
             zones_token, token = _token(), _token()
-            # The stream first: so the target knows that it must replace its receiving process before the resync.
+            # Announce the stream first. That tells the target to replace its receiving process before the resync.
             self._peer.say({"shell": "announce", "kind": "stream", "token": token, "epoch": epoch})
             self._peer.say({"shell": "announce", "kind": "zones", "token": zones_token, "shape": self.config.shape})
             async with self._awaited(zones_token):
@@ -194,7 +194,7 @@ class Resync:
         await self.attach_stream(tree, epoch)
 
     async def attach_stream(self, tree: PrimarySide, epoch: int, *, anew: bool = False) -> None:
-        """Send the peer every change from now on. `anew`: the stream that there is ends."""
+        """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
         # Announced first, so that the peer does not take the end of the old stream for a failure.
         self._peer.say({"shell": "announce", "kind": "stream", "token": token, "epoch": epoch})
@@ -250,7 +250,8 @@ class Resync:
     async def _awaited(self, token: int) -> AsyncIterator[asyncio.Future[Message]]:
         """Inside this context an answer with this token is expected from the peer.
 
-        If the work fails, the peer's own reason is raised if it sends one: ours may say only that the connection broke.
+        If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
+        the connection broke.
         """
         self._found.clear()
         answered = self._answers[token] = asyncio.get_running_loop().create_future()

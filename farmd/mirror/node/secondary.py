@@ -9,11 +9,11 @@ Messages between the two agents, beside those of the core. The field `shell` nam
     to the primary     progress   counters of the work with this `token`
                        found      some of its `findings`
                        answer     it has ended, or failed with an `error`
-                       asks       this node wants to be primary
-                       takes-over it has the clients, hangs up, and wants to be primary
+                       asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
+                       takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`), and will ask (`wants`)
 
-In an announcement `bulk` is the kind of a comparison, and `passes` says what it `Reads`.
+An announcement of the kind `bulk` is for a pass of the checksum engine. Its field `passes` holds a value of `Reads`.
 """
 
 from __future__ import annotations
@@ -78,11 +78,11 @@ class SecondarySide:
         """Changes have come since the copy was last synced to its disk. A power loss could take them."""
         self._tasks = Tasks()
         self._syncing: asyncio.Task[None] | None = None
-        """Not one of `_tasks`, because `stop` waits for those."""
+        """The sync that `let_go` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
         """The core allows the primary to change this copy."""
         self.on_failed_disk: Callable[[], None] = lambda: None
-        """Called when what came from a lost primary could not be written to the disk."""
+        """Called if the primary was lost and syncing the data received from it has failed."""
         self._is_read_from_disk = False
         """A pass of this resync has read all of an untrusted copy past the page cache."""
         peer.handlers |= {"announce": self._announce, "names": self._take_names, "pace": self._pace}
@@ -139,7 +139,8 @@ class SecondarySide:
     def let_go(self) -> None:
         """The primary is gone: begin to end the child, and to sync what came from it.
 
-        A promotion may follow, which waits for the child's end. Its application waits for the sync.
+        Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must
+        wait for the sync.
         """
         self._end_outcomes("this node does not receive any more")
         child, self._child = self._child, None
@@ -150,7 +151,7 @@ class SecondarySide:
     async def _sync(self) -> None:
         try:
             await asyncio.to_thread(self._journal.sync, self._root)
-        except OSError:  # Linux says it once. The copy is marked as untrusted.
+        except OSError:  # Linux reports a failed write only once, so `sync` has marked the copy as untrusted.
             self.on_failed_disk()
 
     def _start_if_complete(self, token: int) -> None:
@@ -210,7 +211,7 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "passes", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "record": f"{records}/checksum"}
         order["before"] = f"{records}/{self._snapshot.before.name}"
-        # The first pass reads all of an untrusted copy from the disk. Later ones may use the record that it made.
+        # The first pass reads all of an untrusted copy from the disk. Later passes may use its record.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
         if order["from_disk"]:
@@ -308,7 +309,8 @@ class SecondarySide:
             case "ended" | "gone" if child is self._child:
                 self._end_outcomes("the receiving process ended")
                 why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
-                # A primary that resigns ends the stream, too. Its message may come later, because its disk may hang.
+                # Do not drop the peer at once. A primary that resigns also ends the stream, and its `Resigned` may come
+                # later if its disk hangs.
                 asyncio.get_running_loop().call_later(self._config.peer_timeout_s, self._stream_ended, child, why)
 
     def _stream_ended(self, child: ChildProcess, why: str) -> None:

@@ -56,7 +56,7 @@ from farmd.model.nodes import NodeId
 _S = 1_000_000_000
 _RETRY_S = 1.0
 _GIVES_WAY_S = 2.0
-"""So long this node waits for a peer that has the clients, and has hung up to take over."""
+"""Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
 _FAILED_BEFORE = "it failed to write what it had taken"
 _log = logging.getLogger(__name__)
 
@@ -76,9 +76,9 @@ class Shell:
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._orders: dict[int, asyncio.Future[None]] = {}
-        """For each order that somebody waits for (by its `id`), what ends the waiting."""
+        """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks, self._sessions = Tasks(self._task_failed), Tasks(self._task_failed)
-        """Tasks of this node, and those that end with the connection to the peer."""
+        """`_tasks` run until this node stops. `_sessions` are cancelled when the peer is lost."""
         self._halted = False
         self._mount_error: FarmError | None = None
 
@@ -233,7 +233,7 @@ class Shell:
 
     async def _ask_arbiter(self, command: do.ClaimRegister | do.ReadRegister) -> None:
         if command in self._asking:
-            return  # The core repeats a question. On a busy server several at once would slow each other down.
+            return  # The core repeats questions. On a busy server, duplicates would slow each other down.
         self._asking.add(command)
         try:
             if isinstance(command, do.ClaimRegister):
@@ -255,8 +255,8 @@ class Shell:
     def _give_way(self, _: Message) -> None:
         """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
 
-        Else: 1. only the way between the servers breaks; 2. this node goes on alone, though no client reaches it; 3.
-        the peer, which has the clients, is denied the register and cannot serve.
+        Otherwise: 1. only the link between the servers breaks; 2. this node goes on alone, though no client reaches it;
+        3. the peer, which has the clients, is denied the register and cannot serve.
         """
         self._may_go_on.clear()
         asyncio.get_running_loop().call_later(_GIVES_WAY_S, self._may_go_on.set)
@@ -327,7 +327,7 @@ class Shell:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # An OSError has to end the order: nothing may rely on a log that lacks something.
+        except FarmError as error:  # An OSError must stop the caller, which would rely on an incomplete log.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_records()
         sync_folder(self.folder / disk.RECORDS)
@@ -352,7 +352,7 @@ class Shell:
             del self._orders[id(order)]
 
     def arbiter_silence(self) -> FarmError | None:
-        """What to do about a promotion that is under way and waits for an arbiter which does not answer."""
+        """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
         silence = self._arbiter_trouble
         if silence is None or self.core.phase is not MirrorPhase.CLAIMING:
             return None

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A snapshot of a secondary's copy as it was before a resync, which makes the copy a mixture of old and new files.
+"""A snapshot of a secondary's copy from before a resync. During the resync the copy mixes old and new files.
 
-If the primary is lost during the resync, `promote --accept stale` takes the copy back to its snapshot. That lies beside
-the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When it is durable, `FOLDER/whole` gets
-the record that belongs to it. This needs a file system whose files can share blocks (XFS, Btrfs), and a directory that
-is not itself a mount point.
+If the primary is lost during the resync, `promote --accept stale` takes the copy back to its snapshot. The snapshot
+lies beside the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When the snapshot is durable,
+the node writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks (XFS,
+Btrfs), and a directory that is not itself a mount point.
 """
 
 from __future__ import annotations
@@ -81,10 +81,10 @@ class CopySnapshot:
             self._begin(self._remove)
 
     async def make(self, record: MirrorRecord | None) -> bool:
-        """Make a snapshot of the copy, to which `record` belongs; None: the copy is not whole, so make none.
+        """Make a snapshot of the copy, which `record` describes. If `record` is None, the copy is not whole: make none.
 
-        Returns whether the resync may begin. False: the snapshot still takes time. True also if it cannot be made,
-        because the resync is more important.
+        Returns whether the resync may begin. False: the snapshot is still being made. The result is also True if no
+        snapshot can be made, because the resync is more important.
         """
         if record is not None:
             replace_file(self.before, encode_slot(record, 0))
@@ -94,7 +94,7 @@ class CopySnapshot:
         return self._work is None or self._work.done()
 
     async def restore(self) -> MirrorRecord | None:
-        """Take the copy back to its snapshot. Returns the record of that; None without a snapshot. Raises FarmError."""
+        """Take the copy back to its snapshot. Returns its record; None without a snapshot. Raises FarmError."""
         record = self.record
         if record is not None:
             self._begin(self._restore)

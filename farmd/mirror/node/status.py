@@ -19,14 +19,16 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""If the newest generation began for one of these causes, the peer was never in sync with it: when a primary loses a
-peer that was in sync, it begins another one, with the cause ALONE."""
+"""If the newest generation began for one of these causes, the peer was never in sync with it.
+
+Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
+"""
 
 
 async def node_status(shell: Shell) -> dict[str, Any]:
     """What `farmctl mirror status` shows."""
     status, config = shell.core.status(), shell.config
-    with suppress(TimeoutError):  # The data path may be busy for long, and this node is not.
+    with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
             await shell.primary.stats()
     stats = shell.primary.last_stats

@@ -50,7 +50,7 @@ class Throttle:
         await self._resync.pace(self._controller.limit_bytes_s)
 
     def _fresh(self, stats: Message) -> dict[str, float | None]:
-        """Average nanoseconds of writes and syncs. None if the average is as before: no application did that since."""
+        """Average nanoseconds of writes and syncs. None if an average is unchanged: there was no such operation."""
         fresh = {kind: stats[kind] * 1000.0 for kind in _KINDS if kind in stats}
         before, self._before = self._before, fresh
         return {kind: ns if ns and ns != before.get(kind) else None for kind, ns in fresh.items()}

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's copy.
 
-A standby that has never started may not start when it has to. So farmd lets it start now and then: beside the mirror,
-cut off from the network (`trialroom`), and on a clone that is thrown away.
+An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
+then: beside the mirror, cut off from the network (`trialroom`), and on a clone that is thrown away.
 
     FOLDER/trial-wanted   what to do, written by farmd
     FOLDER/trial-running  the same, while clones may lie about. After a crash the next run only cleans up
@@ -37,11 +37,11 @@ from farmd.mirror.node.trialroom import TrialRoom
 _CLONE = "trial"
 _MOST_WORDS = 300
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
-"""Rounds while the primary writes; a short one is the last."""
+"""Most rounds while the primary writes. A round shorter than `_SHORT_S` seconds ends them early."""
 _PATIENT, _URGENT = 10, -15
-"""Priorities of a round: applications wait for the last one."""
+"""Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _HOLD_S, _HOLDS = 0.8, 3
-"""The primary's applications wait for the last round: at most so many seconds, and so many times."""
+"""How many seconds the last round may pause the primary's applications, and how often it is tried."""
 _ROOM = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
@@ -50,7 +50,7 @@ _ROOM = (
 
 
 def main() -> None:
-    """Do what is wanted, if anything, and leave nothing but the result."""
+    """Run the trial if farmd has asked for one. Remove all clones, and write the result."""
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)
     lock = os.open(folder / "trial.lock", os.O_RDWR | os.O_CREAT, 0o600)
@@ -87,7 +87,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
 
 
 async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
-    """Make the clones what the copy is at one moment. Returns for how many ms the primary had to wait.
+    """Make the clones equal to the copy as it is at one moment. Returns for how many ms the primary had to wait.
 
     Raises FarmError.
     """

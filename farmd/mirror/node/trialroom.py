@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The room in which a database is started on a clone: what it does there reaches nobody.
+"""The sandbox in which a trial starts a database on a clone. The database cannot affect anything outside.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
 clones are at the paths of their directories. All else is read-only, but for empty folders for temporary files,
@@ -37,10 +37,10 @@ _TIMED_OUT = 124
 
 @dataclass(frozen=True, slots=True)
 class TrialRoom:
-    """What happens in the room."""
+    """What to run in the sandbox, and on which clones."""
 
     script: str
-    """A whole program, with its first line `#!...`. It works in the first directory, as the user who owns that."""
+    """A whole program, with its first line `#!...`. It runs in the first directory, as that directory's owner."""
     environment: Mapping[str, str]
     within_s: float
     clones: Mapping[str, str]
@@ -48,7 +48,7 @@ class TrialRoom:
 
 
 def main() -> None:
-    """Furnish the room, and run the script there."""
+    """Set up the sandbox's mounts and loopback, and run the script."""
     room = TrialRoom(**json.load(sys.stdin))
     _furnish(room)
     script = Path("/tmp/trial")

@@ -110,14 +110,14 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the agent too, which ends this process in order
     os.chdir("/")
     _protect_process()
-    library()  # Loaded now: after an upgrade of the package it would be of another version.
+    library()  # Load it now. After an upgrade of the package, a later load would get another version.
     threading.excepthook = _end_at_once
     try:
         Worker(socket.socket(fileno=arguments.control)).run()
     except BaseException:
         _end_at_once(None)
     sys.stderr.flush()
-    os._exit(0)  # A promotion waits for this end, and Python would tidy up first.
+    os._exit(0)  # Skip Python's clean-up: a promotion waits for this process to end.
 
 
 if __name__ == "__main__":

@@ -3,9 +3,9 @@
 
 Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
 
-During a sync the target is a mixture of old and new files. The caller must record that before and after, and nothing
-else may write to the target meanwhile. The source may be in use: a file that changes while it is read is read again,
-and reported if it changes each time.
+During a sync the target is a mixture of old and new files. The caller must record the target as not up to date before
+the sync, and as up to date only after it. Nothing else may write to the target meanwhile. The source may be in use: a
+file that changes while it is read is read again, and reported if it changes each time.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Reads(IntEnum):
     CONTENTS = 0
     """All files."""
     QUICK = 1
-    """Only files that have changed by the records of both ends (`record.h` says why that is proof)."""
+    """Only files that the records of both ends do not prove unchanged (see `record.h`)."""
 
 
 class DifferenceKind(IntEnum):
@@ -61,11 +61,12 @@ PHASES = ("greeting", "comparing directories", "contents", "making durable", "do
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What one end does. Of `mode`, `reads`, `resume` and `probe_bytes` only the target's count.
+    """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
     - `record`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
     - `only`: compare nothing but these paths (see `second_look`). Not together with a record.
-    - `excluded`: leave these patterns out (`farmd.config.exclusions`). It and `only` must be the same on both ends.
+    - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
+      `only`.
     """
 
     root: Path

@@ -35,7 +35,8 @@ class ChecksumPass(ChecksumRun):
                 options,
                 # Only a sync of the whole tree may use and replace the record.
                 record=options.record if changes else None,
-                # With `from_disk` begin anew: what a pass that was cut found equal may never have reached the disk.
+                # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
+                # disk.
                 resume=changes and not from_disk,
                 from_disk=from_disk or only or options.mode is PassMode.VERIFY,
             )

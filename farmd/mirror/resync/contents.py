@@ -21,8 +21,11 @@ from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, Fram
 
 _ASK_BYTES = 64 << 20
 _ASKS = 4
-"""Most questions without an answer. Their answers fit into any socket buffer. With more, each node could wait for ever
-for the other one to read."""
+"""Most requests for digests that may be unanswered.
+
+The answers to this many requests fit into any socket buffer. With more: 1. the target blocks while it sends answers;
+2. the primary blocks while it sends data, and neither node reads.
+"""
 _ZEROS = bytes(CHUNK_BYTES)
 
 
@@ -41,7 +44,7 @@ class _Ask:
 class FileSender:
     """Sends contents for one round. `paced` gets the number of bytes after each piece that was sent.
 
-    `missing_there` gets the path of a file that the target should have by the log, and lacks.
+    `missing_there` gets the path of a file that the target lacks, although the log says that it has the file.
     """
 
     def __init__(

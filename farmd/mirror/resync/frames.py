@@ -58,7 +58,10 @@ class Op(IntEnum):
     ANSWER = 14
     """Target: the answer to ASK or SYNC. From the primary: the resync is over."""
     NAMES = 16
-    """All names of the file at this path, sent before its contents. A file there with other names is another file."""
+    """All names of the file at this path, sent before its contents.
+
+    If the target's file has further names, the target unlinks this path and makes a new file.
+    """
     FAILED = 15
     """Target: it cannot go on; `text` says why."""
 
@@ -77,7 +80,10 @@ class FrameSocket:
         self.bytes_sent = 0
 
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
-        """Send a frame, or keep it until 64 KiB are gathered or `flush` is called. Raises LogWrong if it is long."""
+        """Send a frame, or keep it until 64 KiB are gathered or `flush` is called.
+
+        Raises LogWrong if `meta` is too long.
+        """
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse it, each time again.
             raise LogWrong("the activity log", "a directory has too many names for it", "Everything is compared")

@@ -43,7 +43,7 @@ class LogResyncResult:
 
 
 class LogResync:
-    """One resync over one connection. `run` blocks and may be called once. The rest is for `steps`."""
+    """One resync over one connection. `run` blocks; call it once. `steps` calls the other public methods."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class LogResync:
         """Since when changes are suspended."""
         self._round_began = 0.0
         self._sender: RoundSender
-        """Of the round that is under way, or of the one before."""
+        """The sender of the current round, or of the last round."""
         self._work = RoundWork()
         """What the next round must send besides what the log names."""
         self.result = LogResyncResult()

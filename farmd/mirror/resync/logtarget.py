@@ -31,7 +31,11 @@ class LogResyncTarget:
     """Applies one resync. `run` blocks; `FrameSocket.abort` from another thread ends it."""
 
     def __init__(self, root: int, link: FrameSocket, excluded: tuple[str, ...] = ()) -> None:
-        """`excluded`: patterns. The primary must not name such a path; it is deleted only with a directory above it."""
+        """`excluded`: patterns.
+
+        The primary must not name an excluded path. The target deletes such a path only together with a directory above
+        it.
+        """
         self._root, self._link, self._excluded = root, link, excluded
         self._folder: tuple[bytes, int] | None = None
         self._file: tuple[int, Meta] | None = None
@@ -189,7 +193,7 @@ class LogResyncTarget:
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
             raise ValueError("a range that no file has")
-        with handles.UnlessGone(errno.ENXIO):  # no data up to the file's end: room that is reserved there stays so
+        with handles.UnlessGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
                 punch(fd, offset, length)
 
@@ -262,7 +266,7 @@ class LogResyncTarget:
     def _open(self, meta: Meta) -> int | None:
         """Open the regular file that the frame names; make it if `whole` says so. None: it is not there.
 
-        A file with another number of names is another file.
+        If the file here has another link count than the primary's file, it is not the same file, and counts as missing.
         """
         path, names = self._path(meta["p"]), meta["n"]
         with handles.UnlessGone():
@@ -274,7 +278,7 @@ class LogResyncTarget:
         return None
 
     def _open_or_make(self, path: bytes, names: int) -> int:
-        """Open the regular file at `path`, or make one. A file with more names is another file: it loses this name."""
+        """Open the regular file at `path`, or make it. If the file there has more than `names` links, replace it."""
         st = self._stat(path)
         if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= names:
             return handles.open_below(self._root, path, os.O_RDWR)

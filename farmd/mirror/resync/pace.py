@@ -2,13 +2,13 @@
 """Sets the rate of a resync, so that applications hardly notice it.
 
 A few times a second the controller is told how long changes and syncs of applications take, and answers with a rate.
-While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth. Otherwise it falls
-in proportion, and then the controller waits until that shows: what was queued before says nothing about the new rate.
-The rate stays between floor and ceiling, so a resync always ends.
+While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth. Otherwise the rate
+falls: the slower the applications are, the more. The controller then skips a sample, because data queued at the old
+rate still delays applications. The rate stays between floor and ceiling, so a resync always ends.
 
-The controller learns what is usual before the resync, and again when the rate has been low for a while.
-Applications may be slower because they have more work: a resync that waited for their old speed would wait for ever.
-DRBD's dynamic resync controller has the same aim.
+The controller measures the applications' usual latency before the resync, and again when the rate has been low for a
+while. Applications may be slower because they have more work: a resync that waited for their old speed would wait for
+ever. DRBD's dynamic resync controller has the same aim.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ LEAST_FALL, MOST_FALL = 0.7, 0.125
 """Factors for the rate while applications are too slow."""
 START_BYTES_S = 64 << 20
 ROOF_BYTES_S = 1 << 30
-"""Without a ceiling nothing is limited from this rate on. A rate that grew further would take too long to fall."""
+"""Without a ceiling, this rate means "no limit". A rate that grew further would take too long to fall."""
 SMOOTHING = 0.5
 """Weight of a new sample in the smoothed latency."""
 LEARNING = 0.2
 """Weight of a new sample in the usual latency, if the sample is faster."""
 LOW = 4
-"""A rate is low up to so many times the floor. It may double now and then while nobody writes."""
+"""A rate counts as low up to this many times the floor. That leaves room for the rate to double in idle moments."""
 LEARN_AFTER = 8
-"""After so many samples at a low rate the next ones show what is usual: a higher rate has left nothing queued then."""
+"""After this many samples at a low rate the queues have drained, so later samples show the usual latency."""
 SETTLE = 1
-"""So many samples after the rate fell are left out."""
+"""How many samples the controller ignores after it has lowered the rate."""
 TOLERANCE_NS = 200_000
-"""Nobody notices a smaller difference, however fast the usual write is."""
+"""A latency that exceeds the usual latency by at most this much does not count as slower."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Pace:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """How long one kind of operation takes, in nanoseconds: usually, and now. None: not known, or nobody does it."""
+    """How long one kind of operation takes, in nanoseconds: usually, and now. None: no measurement."""
 
     usual_ns: float | None = None
     now_ns: float | None = None
@@ -89,12 +89,12 @@ class Controller:
     low: int = 0
     """How many samples in a row had a low rate."""
     settling: int = 0
-    """So many samples are still left out."""
+    """How many more samples to ignore."""
     why: str = "it begins"
 
     @classmethod
     def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> Controller:
-        """A resync begins. What changes and syncs took without one, in nanoseconds; None: no application did that."""
+        """A resync begins. The arguments are the latencies before it, in nanoseconds; None: no such operation."""
         return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> Controller:

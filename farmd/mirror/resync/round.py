@@ -5,7 +5,7 @@ Names are sent first (a directory before what is in it), then files with several
 attributes of directories. Excluded paths are left out.
 
 A file with several names is sent only when all of them are known. The log knows the names that changed, and at most one
-more. If others are missing, `inodepaths.names_of` looks for them after this round, and the next one sends the file.
+more. If others are missing, `inodepaths.names_of` looks for them after this round, and the next round sends the file.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class RoundWork:
 class RoundSender:
     """Sends one batch.
 
-    The target may lack a file that it should have by the log. If changes are `suspended`, this proves the log wrong.
-    Otherwise the file may just have changed, and the next round sends it.
+    The target may lack a file although the log says that the target has it. If changes are `suspended`, this proves the
+    log wrong. Otherwise the file may just have changed, and the next round sends it.
     """
 
     def __init__(
@@ -214,7 +214,7 @@ class RoundSender:
 
     def _send_folder_attributes(self, path: bytes) -> None:
         if not path and handles.has_parts(self._root):
-            return  # the root over several directories is none of them
+            return  # the common root of several directories is not replicated itself
         with handles.opened(self._root, path, os.O_PATH) as fd:
             if fd is not None:  # else it was removed during the round, and the next batch says so
                 self._link.send(Op.META, {"p": path.hex(), "a": attributes.read(fd, os.fstat(fd))})
@@ -232,8 +232,8 @@ class RoundSender:
     def _send_linked(self, kept: set[bytes]) -> None:
         """Send each file with several names, if all of them are known. Otherwise leave it to the next round.
 
-        The target needs all names. Else: 1. it has another file with one of these names and some more; 2. the contents
-        are written into that file, and appear under all its names.
+        The target needs all names. Otherwise: 1. on the target, `a` and `b` are links to one file, while on the primary
+        they are two files; 2. the target writes the contents of `a`, and so changes `b`, too.
         """
         for handle, (count, paths) in self._linked.items():
             if len(paths) < count:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from farmd.mirror.resync.checksum import Difference, DifferenceKind
 
 _WHOLE = frozenset({DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE})
-"""If a directory differs so, what is below it was not compared."""
+"""If a directory has one of these findings, the engine has not compared what is below it."""
 
 
 def look_again(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:

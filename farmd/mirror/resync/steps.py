@@ -21,7 +21,7 @@ from farmd.mirror.resync.frames import LogWrong
 _ROUNDS = 12
 """Most rounds while applications write."""
 _LAST_ROUNDS = 4
-"""One is enough, unless it finds a file of which some names are not known."""
+"""Most rounds with changes suspended. The first is enough, unless it finds a file with unknown names."""
 
 
 class ResyncStep(StrEnum):
@@ -42,7 +42,7 @@ class ResyncStep(StrEnum):
 
 
 AFTER_FAILURE = (ResyncStep.RESUME, ResyncStep.GIVE_BACK)
-"""The steps that follow if one has failed."""
+"""The steps that follow when any step has failed."""
 
 
 class ResyncProgress(Protocol):
