@@ -43,8 +43,10 @@ struct checksum_options {
 	uint32_t resume;      // skip what an interrupted run, of any pass, has already verified
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
 	uint32_t from_disk;   // read contents past the page cache, which may show data that the disk lost
-	const char *only;     // the run looks at these paths only, each ended by a 0, the same on both sides
-	uint64_t only_bytes;  // a slash at a path's end: all below it, too. NULL: the whole tree. Not with a record
+	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,
+	// and no record. A slash at a path's end includes everything below it.
+	const char *only;
+	uint64_t only_bytes; // length of `only`
 };
 
 // The engine writes this while it runs, and others may read it at any time. The caller sets `stop` and both limits.

@@ -6,16 +6,16 @@
 
 #include "message.h"
 
-// Opens a directory of the target. Makes it if it is missing, with all above it, and replaces what is not a directory.
-// Calls `made` for each that it made; `replaced`: something else was there. -1 and errno.
+// Opens a directory of the target. Makes the directory and its parents if they are missing, and replaces anything else
+// that has their names. Calls `made` for each new directory; `replaced`: something else was there. -1 and errno.
 typedef void (*folder_made)(void *context, const char *folder, int replaced);
 int apply_folder(int root, const char *folder, struct scratch *scratch, folder_made made, void *context);
 // Deletes a name and all below it. Does not enter other mounts: EBUSY or EXDEV.
 int apply_delete(int root, int folder, const char *path, const char *name, int is_folder, struct scratch *scratch);
 // Makes a new entry: an empty file, a directory, symlink, device, FIFO or socket.
 int apply_make(int folder, const struct entry_message *wanted);
-// Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because a new one clears bits of
-// the mode and file capabilities.
+// Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because changing the owner clears
+// bits of the mode and file capabilities.
 int apply_meta(int fd, const struct meta *meta, const struct buffer *xattrs);
 // Gives the inode at `path` another name. It must have the number `inode`, else ESTALE.
 int apply_link(int root, const char *path, uint64_t inode, int folder, const char *name);

@@ -244,7 +244,8 @@ int channel_receive(struct channel *channel, struct frame *frame)
 	}
 }
 
-// Tells the peer each second that this side lives: it may be silent for long, with a large directory on a slow disk.
+// Tells the peer each second that this side is alive. A large directory on a slow disk may keep this side silent for
+// long.
 static void *ping(void *argument)
 {
 	struct channel *channel = argument;
@@ -331,7 +332,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 }
 
 // Tells the peer why the run failed, if the connection takes it at once. Frames that still wait go first: frames are
-// numbered, and the peer calls one that comes too early damaged.
+// numbered, and the peer takes a frame that comes out of order for damaged.
 static void say_failure(struct channel *channel)
 {
 	struct run *run = channel->run;

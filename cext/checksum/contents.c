@@ -112,8 +112,9 @@ static int job_open(struct target *target, struct file_job *job)
 		if (job->disk_fd < 0)
 			return target_fail(target, errno, "opening", job->folder->path, job->name);
 		read_past_cache(job->disk_fd);
-		// After a failed write ext4 takes later writes into the same cached pages, but the disk never shows
-		// them: the extent stays "unwritten". So the pages are dropped; new ones are written well.
+		// After a failed write, ext4 accepts later writes into the same cached pages, but the disk never shows
+		// them: the extent stays "unwritten". So drop the cached pages. Writes into new pages do reach the
+		// disk.
 		posix_fadvise(job->fd, 0, 0, POSIX_FADV_DONTNEED);
 	}
 	job->other_size = now.meta.size != job->meta.size;
@@ -219,7 +220,8 @@ static int hash_parts(struct target *target, struct slot *slot, const struct map
 		if (mapping_holds(mapping))
 			digest_blocks(secret, mapping->data + done, want, digests);
 		if (!mapping_holds(mapping)) {
-			// What the disk cannot read differs, and a resync writes it anew: no block has the digest 0.
+			// A block that the disk cannot read gets the digest 0, which matches no real block. So it
+			// differs, and a resync writes it anew.
 			if (!read_or_zeros(fd, data, want, slot->offset + done))
 				digest_blocks(secret, data, want, digests);
 			else if (errno == EIO)

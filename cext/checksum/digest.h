@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Hashes: XXH3-128 of libxxhash (BSD-2-Clause) with a secret that is new for each session. With the secret, a program
-// could write different files of the same hash. So the secret must not be known before the files are read.
+// Hashes: XXH3-128 of libxxhash (BSD-2-Clause) with a secret that is new for each session. A program that knows the
+// secret could write two different files with the same hash. So the secret must not be known before the files are read.
 #ifndef CHECKSUM_DIGEST_H
 #define CHECKSUM_DIGEST_H
 
@@ -23,8 +23,8 @@ void secret_make(struct secret *secret, const void *seed, size_t length);
 struct digest digest_of(const struct secret *secret, const void *data, size_t length);
 int all_zero(const void *data, size_t length);
 
-// Adds a digest to a sum. The order does not matter, so a directory need not be sorted. Nobody can aim at a certain
-// sum, because the digests are made with a secret.
+// Adds a digest to a sum. The order does not matter, so a directory need not be sorted. An attacker cannot craft files
+// for a chosen sum, because the digests are made with a secret.
 static inline void digest_add(struct digest *sum, struct digest one)
 {
 	sum->low += one.low;

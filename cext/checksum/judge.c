@@ -84,7 +84,7 @@ static int data_same(struct target *target, struct listing *listing, const struc
 	return result == 0 && digest_same(digest, wanted->digest) ? 1 : 2;
 }
 
-// Whether the target's inode also has names that the source's has not. Writing to it would change these, too.
+// Whether the target's inode has hard links that the source's inode lacks. A write to it would change those files, too.
 static int is_shared(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 		     const struct entry *mine)
 {
@@ -95,7 +95,7 @@ static int is_shared(struct target *target, const struct listing *listing, const
 	return mine->local.links > wanted->links || (owner && owner != wanted->inode);
 }
 
-// The file that is here already and must get this name, too. NULL: there is none, or it got this name first.
+// The target's file to which this name must be a hard link. NULL: this is the first name seen of the source's inode.
 static struct link_name *other_name(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	struct link_name *first = links_find(links_of(target, listing), wanted->inode);
@@ -160,7 +160,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 		return 0;
 	}
 	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode))
-		return 0; // its own list brings the rest
+		return 0; // the subdirectory is compared when it is listed itself
 	if (!there || (mine->meta.mode & S_IFMT) != (wanted->meta.mode & S_IFMT)) {
 		verdict->is = NAME_NEW;
 		verdict->finding = there ? CHECKSUM_TYPE : CHECKSUM_MISSING;

@@ -23,7 +23,8 @@ uint64_t links_owner(const struct links *links, uint64_t target)
 {
 	if (!links->slots || !target)
 		return 0;
-	// A target inode that was replaced leaves its old slot here. So the entry itself is asked for its target.
+	// A target inode that was replaced leaves a stale slot in by_target. So compare with the entry's current
+	// target.
 	for (size_t at = slot_of(target, links->slots); links->by_target[at]; at = (at + 1) & (links->slots - 1))
 		if (links->names[links->by_target[at] - 1].target == target)
 			return links->names[links->by_target[at] - 1].source;

@@ -102,7 +102,8 @@ struct extras {
 	size_t count, room;
 };
 
-// Keeps a directory to delete it later: that needs the buffer from which the loop over the names reads.
+// Remembers a directory to delete it later. Deleting it now would overwrite the buffer of names that the caller's loop
+// reads.
 static int keep_for_later(struct extras *extras, const struct entry *entry)
 {
 	if (extras->count == extras->room) {
@@ -150,7 +151,7 @@ static int delete_extras(struct target *target, struct listing *listing)
 	int result = fd < 0 ? -1 : tree_names(fd, &target->scratch, find_extra, &extras);
 
 	if (result)
-		target_fail(target, errno, "reading", listing->folder->path, ""); // unless that has been said already
+		target_fail(target, errno, "reading", listing->folder->path, ""); // only a run's first failure counts
 	for (size_t i = 0; i < extras.count; i++) {
 		if (!result && extras.found[i].name)
 			result = remove_entry(target, listing, &extras.found[i]);

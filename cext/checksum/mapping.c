@@ -25,7 +25,7 @@ struct cache_pages {
 static struct mapping mappings[MAPPINGS_MAX];
 static struct sigaction before;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static int guarded; // the handler is installed, and the signal can reach it. Set after both; mapping_open() asks it
+static int guarded; // the handler is installed, and the signal can reach it. Pairs with mapping_open()
 
 // A fault that is not ours: does what would have happened without our handler.
 static void pass_on(int number, siginfo_t *info, void *context)

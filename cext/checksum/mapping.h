@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // Maps a part of a file, so that it can be hashed in the page cache: the kernel's copy for read() costs more than the
 // hash. If a mapped page cannot be read (the file was cut short, the disk fails), the kernel sends SIGBUS, which would
-// end the process. Our handler puts zeros in the place of the whole part and sets `lost`. So look at the data first,
-// then ask mapping_holds(). If it says no, throw the result away and use pread(), which also tells the error. Never
-// give a mapping to a system call or send from it: the file may change between two looks.
+// end the process. Our handler puts zeros in the place of the whole part and sets `lost`. So hash the data first, then
+// call mapping_holds(). If that returns 0, throw the result away and use pread(), which also tells the error. Never
+// give a mapping to a system call or send from it: the file may change between hashing and sending.
 #ifndef CHECKSUM_MAPPING_H
 #define CHECKSUM_MAPPING_H
 
@@ -18,8 +18,8 @@ struct mapping {
 	int taken;
 };
 
-// Installs the handler for SIGBUS, once. Faults that are not ours go to the handler before it. Without our handler, or
-// when somebody has replaced it, nothing is mapped.
+// Installs the handler for SIGBUS, once. The handler passes faults outside of these mappings on to the previous
+// handler. If this handler is not installed, or other code has replaced it, mapping_open() maps nothing.
 void mapping_guard(void);
 // Maps [offset, offset + length) of a file for this thread; `offset` must begin a page. NULL if the part is short, or
 // not all of it is in the page cache: to read from the disk pread() is faster.
@@ -27,7 +27,7 @@ struct mapping *mapping_open(int fd, uint64_t offset, size_t length);
 // Does not change errno.
 void mapping_close(struct mapping *mapping);
 
-// To be asked after the data was used: whether it was really the file's.
+// Call this after reading from the mapping. Returns 0 if the data read may have been zeros instead of the file's.
 static inline int mapping_holds(const struct mapping *mapping)
 {
 	return mapping && !mapping->lost;

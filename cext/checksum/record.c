@@ -52,7 +52,7 @@ static int read_boot(char boot[40])
 	return fd >= 0 && read(fd, boot, 36) == 36 ? 0 : -1;
 }
 
-// Folds the file system of one directory into `head`.
+// Mixes the identity of one directory (mount, device, inode, birth time) into `head`.
 static int describe(struct record *record, int fd, struct head *head)
 {
 	struct statfs fs;

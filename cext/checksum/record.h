@@ -9,8 +9,9 @@
 // Why a token is proof:
 // - ctime moves with every write, truncate, chmod, chown, link, rename and setxattr, and no call sets it.
 // - Two changes within one tick of the clock (1 to 10 ms before Linux 6.13) can have the same ctime. So the source
-//   records only what changed at least SLACK_NS before the run began. The target, to which nobody else writes, does the
-//   same, and waits for SLACK_NS after its own changes.
+//   records only what changed at least SLACK_NS before the run began. The target does the same, but also records what
+//   the run itself has written. That is safe because nothing else writes to the target, and the run waits for SLACK_NS
+//   after its last change.
 // - A store through a shared mapping moves ctime only if the page was clean. So the source first calls syncfs, which
 //   makes pages clean and write-protected: the next store moves ctime. Only file systems that do this are trusted
 //   (TRUSTED in record.c), not tmpfs, network or FUSE file systems.
@@ -46,7 +47,7 @@ struct record {
 	struct secret key;  // for this side's tokens
 	int trusted_system; // the file system's ctime is proof, as said above
 	struct record_set kept, partial;
-	const struct record_set *believed; // the one that this run uses, or NULL
+	const struct record_set *believed; // the set that this run uses as proof, or NULL
 	unsigned int attempt, believed_attempts;
 	int64_t before_ns; // only inodes that changed before this are recorded
 	int fd;		   // the partial record that is being written
@@ -65,7 +66,7 @@ struct record_plan {
 };
 // Begins a record as the target has planned.
 int record_begin(struct record *record, const struct record_plan *plan, int is_source);
-// Fetches from memory what record_knows() will need for this token soon.
+// Prefetches into the CPU's cache what record_knows() will soon need for this token.
 void record_expect(const struct record *record, struct digest token);
 // The number of the attempt that first recorded this token; 0: none has.
 unsigned int record_knows(const struct record *record, struct digest token);
@@ -75,7 +76,7 @@ struct digest record_folder(const struct record *record, const char *folder);
 int record_may(const struct record *record, const struct entry *entry);
 // Records `tokens`, one digest after the other.
 void record_add(struct record *record, const struct buffer *tokens);
-// record_flush() makes the partial record durable; record_commit() then puts it in the place of the last one.
+// record_flush() makes the partial record durable; record_commit() then replaces the kept record with it.
 int record_flush(struct record *record);
 int record_commit(struct record *record);
 

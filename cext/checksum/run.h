@@ -20,7 +20,7 @@
 #define LINK_ROOM  4096u      // the longest text of a symbolic link, its 0 included
 #define NAME_ROOM  256u
 #define XATTRS_MAX (256u << 10) // of one inode, all together
-#define ROUNDS	   3		// how often a directory is listed that keeps changing
+#define ROUNDS	   3		// most listings of a directory that keeps changing
 
 // A token bucket: nothing passes while `tokens` is negative. Guarded by the run's lock.
 struct token_bucket {

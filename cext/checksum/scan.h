@@ -14,7 +14,7 @@ struct scan {
 	// results
 	struct digest sum; // the digest of names, metadata, attributes and contents
 	uint64_t names;
-	int force;	       // must be listed in any case: it has large files to read, hard links or trouble
+	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
 	struct buffer *tokens; // the tokens to record once the directory is known to be equal
 	// called for each directory in the folder; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);

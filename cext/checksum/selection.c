@@ -4,7 +4,7 @@
 #include "selection.h"
 #include "tree.h"
 
-// No secret: the caller made the list, so nobody aims at its hashes.
+// This hash needs no secret: the caller made the list, so no attacker chooses its paths.
 static struct digest key_of(const char *path, size_t length)
 {
 	XXH128_hash_t hash = XXH3_128bits(path, length);

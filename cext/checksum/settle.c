@@ -46,7 +46,8 @@ static int create(struct target *target, struct listing *listing, const struct e
 	if (S_ISDIR(wanted->meta.mode)) {
 		char path[PATH_ROOM];
 
-		// Its own list brings the rest, and must be asked for: the directory may be newer than the walk.
+		// The directory gets its contents and metadata when it is listed itself. Ask for that listing here: the
+		// directory may be newer than the source's walk.
 		if (path_join(path, listing->folder->path, wanted->name))
 			return target_fail(target, ENAMETOOLONG, "creating", listing->folder->path, wanted->name);
 		if (hashset_add(&target->made, name_key(target, path)) < 0)
@@ -63,7 +64,7 @@ static int create(struct target *target, struct listing *listing, const struct e
 	return target->writes ? set_meta(target, listing, wanted, 1) : 0;
 }
 
-// Gives the file that has another name of the same inode this one, too.
+// Makes this name a hard link to the target's copy of the same source inode.
 static int make_link(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	const struct link_name *other = links_find(links_of(target, listing), wanted->inode);
@@ -100,7 +101,8 @@ static int act(struct target *target, struct listing *listing, const struct entr
 	}
 }
 
-// If one name of an inode differs, reports all of them: a later run over the reported names needs all to join them.
+// If one name of an inode differs, reports all of them: a later run over the reported names needs all of them to
+// restore the hard links.
 static int tell_names(struct target *target, struct listing *listing, const struct entry_message *wanted, int differs)
 {
 	struct link_name *inode = links_find(links_of(target, listing), wanted->inode);

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The source: the side whose contents count. It answers the target's requests, only reads, and keeps no state of them.
+// The source: the side whose contents count. It only reads its tree. It answers the target's requests, and keeps no
+// state between them.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
@@ -78,7 +79,7 @@ static void push_children(struct source *source, const char *folder, struct chil
 	}
 }
 
-// Has the parent of a directory listed that has vanished: the parent's digest still counts it.
+// A directory has vanished, but its parent's digest still counts it. Makes the target list the parent.
 static void send_parent(struct source *source, const char *folder, struct buffer *body)
 {
 	struct scan forced = {.force = 1};
@@ -288,7 +289,8 @@ static int ask_to_list(void *context, const char *folder)
 	return run_stopping(&source->run) ? -1 : 0;
 }
 
-// Does not walk the tree, but has the target list the directories that hold names of the list.
+// For a run that is limited to named paths. Does not walk the tree, but makes the target list the directories that hold
+// those paths.
 static int start_only(struct source *source)
 {
 	if (selection_folders(source->run.options, ask_to_list, source))
@@ -300,7 +302,7 @@ static int start(struct source *source, struct frame *frame)
 {
 	struct record_plan plan;
 
-	take_u8(&frame->body); // enum checksum_reads, which the source need not know: `believed` says it all
+	take_u8(&frame->body); // enum checksum_reads, unused here: `believed` says which record to trust
 	plan.id = take_digest(&frame->body);
 	plan.believed = take_digest(&frame->body);
 	plan.attempt = take_u8(&frame->body);

@@ -20,7 +20,7 @@ struct source {
 	struct record record;
 	struct channel channel;
 	struct pool walkers, servers;
-	uint64_t walk_left; // directories still to be walked. The thread that takes it to 0 says that all were sent
+	uint64_t walk_left; // directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED
 	uint32_t requests;  // in the queue; orders nothing
 	int started;
 };

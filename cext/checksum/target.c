@@ -283,7 +283,8 @@ static int ask_more(struct target *target)
 static int settle_folders(struct target *target)
 {
 	target->run.progress->phase = 2;
-	// What this run writes is younger than its beginning, but may be recorded: make_durable() waits at the end.
+	// Files that this run writes have a ctime after the run began. They may be recorded anyway, because
+	// make_durable() waits for SLACK_NS at the end.
 	target->record.before_ns = INT64_MAX;
 	for (target->round = 0; target->round < ROUNDS; target->round++) {
 		do {

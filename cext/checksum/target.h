@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The target: the side that is made equal. It leads the run: compares directories by digest, asks for the lists of
-// those that differ, then for the blocks of files that may differ. One thread talks and writes; others read and hash.
+// those that differ, then for the blocks of files that may differ. One thread takes the source's answers and writes to
+// the tree. Other threads read and hash.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -98,15 +99,15 @@ void todo_free(struct todo *todo);
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
 // To be called before each change: the first one is noted in `before_path`. 0, or -1 and errno.
 int target_changes(struct target *target);
-// apply_meta() for `name` in `folder`, which is open as `fd`, or could not be opened and has left an errno.
+// Calls apply_meta() for `name` in `folder`, open as `fd`. If `fd` is negative, fails the run with the current errno.
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
 		    const char *folder, const char *name);
 struct scan_job *scan_job(const char *folder);
-// Has another thread record a directory as equal, before the run ends.
+// Queues a directory for a scanner thread, which records it as equal before the run ends.
 void scan_for_record(struct target *target, const char *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
-// If the directory is done, has it recorded as equal and frees it.
+// If the directory is listed and all its files are done, queues it to be recorded as equal, and frees it.
 void folder_done(struct target *target, struct folder *folder);
 
 static inline struct digest name_key(struct target *target, const char *name)
@@ -126,14 +127,15 @@ struct verdict {
 	} is;
 	uint32_t finding; // to be reported; 0: none
 	int code;	  // errno of an unreadable name
-	int shared;	  // what is here also has names that the source's file has not
-	int there;	  // something has the name here: `mine`
+	int shared;	  // the target's file has hard links that the source's file lacks
+	int there;	  // the target has an entry with this name, described by `mine`
 	struct entry mine;
 	int other_meta, with_xattrs; // metadata differ; the attributes must be set, too
 };
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict);
 struct links *links_of(struct target *target, const struct listing *listing);
-// Notes that the source's inode has this name, and is `inode` here; 0: in a comparison it may be missing.
+// Notes that the source's inode has this name, and that its copy on the target is `inode`. `inode` is 0 if a comparison
+// found no copy.
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 	       uint64_t inode);
 int meta_same(const struct meta *a, const struct meta *b);

@@ -159,7 +159,7 @@ static long read_names(int folder, const struct scratch *scratch, struct name na
 	}
 }
 
-// Visits a few names, so that `expect` can fetch from memory what `visit` will need.
+// Handles a few names together: first `expect` prefetches for all of them, then `visit` runs for each.
 static int visit_some(int folder, struct scratch *scratch, const struct name *names, size_t count,
 		      const struct tree_visitor *visitor, void *context)
 {

@@ -74,7 +74,7 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 // Reads all extended attributes, with ACLs, as {u16 length, name, u32 length, value}. -1 and errno. `fd` is the open
 // inode (also O_PATH), or with a name the directory that holds it.
 int xattrs_read(int fd, const char *name, struct buffer *to);
-// The same for any order in which the file system lists them.
+// A digest of the attributes. It does not depend on the order in which the file system lists them.
 struct digest xattrs_digest(const struct secret *secret, const struct buffer *xattrs);
 int xattrs_are_good(const unsigned char *data, size_t length);
 // Makes the attributes of the inode behind an O_PATH descriptor equal to `wanted`. -1 and errno.

@@ -22,8 +22,9 @@ enum mirror_state {
 
 enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
-	// What a change is about to touch (dirty.c). Coarse events come once between two checkpoints, and the change
-	// waits for mirror_confirm(number). While the peer is away fine ones come in addition.
+	// These events say what a change is about to touch (dirty.c). A zone gets one coarse event between two
+	// checkpoints, and the change waits for mirror_confirm(number). While the peer is away, changes also get fine
+	// events.
 	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to zones
 	MIRROR_EVENT_INODE,	       // attributes of `handle`
 	MIRROR_EVENT_NAMES,	       // entries of the directory `handle`
@@ -37,7 +38,8 @@ enum mirror_event_kind {
 	MIRROR_EVENT_SLOW	       // changes wait for the peer's disk, which is slow or full
 };
 
-// The file handle of an inode. Type: that of the file system; from bit 16 on the number of the part (../parts.h).
+// The file handle of an inode. The low 16 bits of `type` are the file system's type of handle. The bits above are the
+// number of the part (../parts.h).
 struct mirror_handle {
 	uint32_t type;
 	uint32_t size;
@@ -98,7 +100,8 @@ int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on, whose copy must be equal. `session` is new for each connection.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t session, uint64_t epoch);
-// What becomes of the changes that wait because the peer is lost: they are answered, or they and all later ones fail.
+// Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
+// mirror_refuse() makes them and all later changes fail.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
 // Suspends changes: new ones wait, and this returns when none is under way. The tree then stands still for the last
@@ -106,8 +109,8 @@ int mirror_refuse(struct mirror *fs);
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
 // Files that have a name which the data path does not know (nameless.c): at most `room` of them. Before the caller
-// attaches a peer it must find their names and call mirror_look_up for each. Else their next change would lose the
-// peer.
+// attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path must drop the peer
+// at the next change of such a file.
 int mirror_nameless(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
 // Waits until the peer has acknowledged everything.
@@ -142,7 +145,8 @@ struct receiver_config {
 	int stop_fd; // the receiver ends when this is readable
 	uint64_t session;
 	uint64_t epoch;
-	// Not read. Processes of the last version set it if they load this library after an upgrade.
+	// Unused. It stays because a process of the previous version sets it, and may load this library after an
+	// upgrade.
 	uint32_t silence_ms;
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
 	int records;	      // folder in which the file "untrusted" is made when this node's disk fails; or -1
@@ -155,7 +159,7 @@ struct receiver_result {
 };
 
 struct confine_config {
-	int root;	      // the replicated directory; afterwards this descriptor is of another mount of it
+	int root;	      // the replicated directory; afterwards the descriptor refers to a copy of its mount
 	int records;	      // a second directory that stays writable, or -1
 	const char *readable; // paths that stay visible, read-only, one a line
 };
@@ -170,7 +174,8 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 
 // Applies the stream below `backing` until it ends. Returns result->code.
 int receiver_run(const struct receiver_config *config, struct receiver_result *result);
-// When this returns, no stream that this process receives changes anything until `ms` after the call; 0: it goes on.
+// Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
+// resumes at once.
 void receiver_hold(uint32_t ms);
 
 #endif

@@ -30,8 +30,8 @@ static int part_of(const struct job *job)
 }
 
 // Whether `name` in `dir` is excluded here, or, with `moves`, something below it. No frame of an honest primary touches
-// such a name. A directory keeps the path under which it got its fid. After a move that path is old, but it says the
-// same: nothing below a directory that may be moved is excluded by its path.
+// such a name. `dir->path` is the path under which the directory got its fid, so it is out of date after a move. The
+// answer is still right: a directory may be moved only if no pattern names anything below it by path.
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
 	const char *patterns = job->receiver->config->excluded, *above = dir->path ? dir->path : "";

@@ -123,7 +123,8 @@ static int set_all(struct setting *setting)
 	uint32_t valid = setting->in->valid;
 	int error = 0;
 
-	// chown() clears these bits by itself. But we call it as root, who may keep a bit that the caller must lose.
+	// chown() clears the set-user-ID and set-group-ID bits by itself. But the data path calls it as root, and for
+	// root the kernel may keep a bit that it would clear for the real caller.
 	if (valid & FATTR_KILL_SUIDGID || (valid & (FATTR_UID | FATTR_GID) && setting->worker->in->uid))
 		drop_privileges(setting->worker, setting->inode);
 	if (valid & (FATTR_UID | FATTR_GID))

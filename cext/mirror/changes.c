@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Begins and ends every change. A change begins only while changes are not frozen (mirror_freeze), and only when the
-// activity log has what it may touch (dirty.c; Python says so by mirror_confirm).
+// activity log names what the change may touch (dirty.c; Python says so by mirror_confirm).
 #include <errno.h>
 #include "datapath.h"
 
@@ -34,7 +34,7 @@ struct op *change_begin(struct worker *worker, int kind, struct inode *inode, ui
 	refused = is_refused(fs, inode);
 	if (!refused)
 		dirty_report(fs, kind, inode, offset, length);
-	// When the mirror stops, nobody keeps the activity log any more, so nothing may change.
+	// When the mirror stops, no thread writes the activity log any more, so nothing may change.
 	refused |= atomic_load(&fs->stopping);
 	if (!refused)
 		op = op_new(worker);
@@ -48,5 +48,5 @@ struct op *change_begin(struct worker *worker, int kind, struct inode *inode, ui
 void change_end(struct mirror *fs, struct op *op, int error)
 {
 	pthread_rwlock_unlock(&fs->changes_lock);
-	op_done(fs, op, event_after_io(fs, error)); // a file system that became read-only refuses names, too
+	op_done(fs, op, event_after_io(fs, error)); // EROFS may also come from a change of names
 }

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // The cage of the process that applies what the peer sends. After mirror_confine() it sees a file system of its own:
 // read-only copies of what programs need, a small scratch, and of /proc only itself, because /proc/PID/root would lead
-// to other processes' files. It reaches the replicated directory and its records through descriptors that it already
-// has, without devices, set-user-ID and execution, and without a way up. It keeps the capabilities needed to make
-// another machine's files. One of them, CAP_SYS_ADMIN, is there for attributes trusted.* and security.*, but allows
-// much more, so a seccomp filter refuses every system call that is not on a list. Nothing of this can be undone.
+// to other processes' files. The process reaches the replicated directory and its records only through descriptors that
+// it already has. Their mounts are nodev, nosuid and noexec, and ".." does not lead out of them. The process keeps the
+// capabilities that it needs to create files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there
+// for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses every system call that is
+// not on a list. Nothing of this can be undone.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -43,7 +44,8 @@
 #error "the receiver's cage is written for x86-64 and arm64"
 #endif
 
-// The last is for quotas: the primary does not feel them, so its peer must not. A container may lack it.
+// CAP_SYS_RESOURCE overrides quotas. They do not limit the primary's data path, so they must not limit the secondary
+// either. A container may lack this capability.
 static const int kept_capabilities[] = {CAP_CHOWN,   CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH, CAP_FOWNER,
 					CAP_FSETID,  CAP_MKNOD,	       CAP_SETUID,	    CAP_SETGID,
 					CAP_SETFCAP, CAP_SYS_ADMIN,    CAP_SYS_RESOURCE};
@@ -209,7 +211,8 @@ static const int allowed_calls[] = {
 
 static const unsigned long allowed_ioctls[] = {FIOCLEX, FIONCLEX, FIONBIO, FIONREAD, TCGETS};
 
-// With these a descriptor sends any signal to any process, as soon as something can be read.
+// With these commands the process could make the kernel send any signal to any process when a descriptor becomes
+// readable.
 static const uint32_t refused_fcntls[] = {F_SETOWN, F_SETSIG, F_SETOWN_EX};
 
 #define NAMESPACES                                                                                                     \
@@ -330,7 +333,7 @@ static int drop_capabilities(void)
 	return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) ? -errno : 0;
 }
 
-// From now on `fd` is of a copy of its mount.
+// Makes `fd` refer to the same directory in a detached copy of its mount.
 static int replace_with_copy(int fd)
 {
 	int copy = copy_mount(fd, "", 0, HARMLESS);

@@ -16,7 +16,7 @@ static int thread_start(pthread_t *thread, void *(*run)(void *), void *context)
 	sigset_t all, before;
 	int error;
 
-	// Python's threads handle signals. Ours get only the one that ends a worker.
+	// Python's threads handle signals. The data path's threads get only WAKE_SIGNAL, which ends a worker.
 	sigfillset(&all);
 	sigdelset(&all, WAKE_SIGNAL);
 	pthread_sigmask(SIG_SETMASK, &all, &before);
@@ -175,7 +175,7 @@ static int check_session(struct mirror *fs, uint64_t session)
 	return !session || session == fs->session ? -EINVAL : 0;
 }
 
-// Returns the operations that waited for a decision: the peer has their changes by the resync.
+// Returns the suspended operations. The caller may answer them, because the resync has sent their changes to the peer.
 static struct pending *begin_session(struct mirror *fs, struct transport transport, uint64_t session, uint64_t epoch,
 				     int *code)
 {
@@ -309,14 +309,15 @@ int mirror_stop(struct mirror *fs, int force)
 	int code;
 
 	mirror_thaw(fs);
-	// With `force` a plain unmount is not tried. A mirror of several directories is also mounted at each of them.
-	// So it could succeed while programs still use these mounts, and they would wait on for a peer that is gone.
+	// With `force`, do not try a plain unmount. The file system is also bind-mounted at each replicated directory.
+	// So: 1. The plain unmount succeeds while programs still use those mounts. 2. Their operations go on waiting
+	// for a peer that is gone.
 	code = force ? -EBUSY : device_unmount(fs, 0);
 	if (code && code != -EINVAL && code != -ENOTCONN) {
 		if (!force)
 			return code;
-		// Operations that wait for a lost peer must be answered before the device goes. A peer that has
-		// everything stays: this node may be about to hand over to it.
+		// Operations that wait for a lost peer must be answered before the device goes. A peer that has applied
+		// everything stays attached: this node may be about to hand over to it.
 		if (mirror_settle(fs, 1000)) {
 			mirror_detach(fs);
 			mirror_refuse(fs);
@@ -342,7 +343,8 @@ void mirror_free(struct mirror *fs)
 	mirror_detach(fs);
 	peer_finish(fs, peer_take_pending(fs), -EIO);
 	stream_drop_queue(fs);
-	// Only now: an operation that waited for the peer is answered through the device of its worker.
+	// Close the devices only now: an operation that waited for the peer is answered through the device of its
+	// worker.
 	for (int i = 0; i < fs->workers; i++)
 		close(fs->devices[i]);
 	if (fs->device >= 0)

@@ -4,10 +4,12 @@
 // Order: the kernel holds an operation's inode locks until the data path replies, and the data path replies only after
 // the operation's frames are in the stream. So the stream has the order of the local changes wherever that matters. Two
 // things are not under these locks and have locks of their own. copy_file_range reads a file to which others may be
-// writing: see inode_stripe(). Frames need the names of other inodes: `stream_lock` guards inode->parent and
-// inode->name, which are as of the last frame in the stream, not as on the disk.
+// writing: see inode_stripe(). Frames need the names of other inodes, so `stream_lock` guards inode->parent and
+// inode->name. These two fields show the names that the peer has after the last frame; the disk may already have newer
+// names.
 //
-// An atomic pairs with what its comment names. Where the comment names nothing, it is a number that orders nothing.
+// If an atomic field orders other accesses, its comment names them. Any other atomic is only a number, and orders
+// nothing.
 #ifndef FARM_MIRROR_DATAPATH_H
 #define FARM_MIRROR_DATAPATH_H
 
@@ -52,17 +54,20 @@ struct inode {
 	uint64_t bound;			      // the session in which the peer knows `fid`
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
-	atomic_int path_fd;    // O_PATH, or -1: opened by handle when needed. adopt() sets it once; others only use it
-	atomic_int uses;       // reads and writes until `is_open`
-	atomic_bool is_open;   // `path_fd` can read and write. inode_open() sets it after `path_fd`, and asks it before
-	_Atomic uint32_t mode; // for drop_privileges(). The kernel changes an inode's mode once at a time
+	atomic_int path_fd; // O_PATH, or -1: opened by handle when needed. adopt() sets it once; others only use it
+	atomic_int uses;    // reads and writes until `is_open`
+	// `path_fd` can read and write. inode_open() stores this flag after `path_fd`, and loads it before `path_fd`.
+	atomic_bool is_open;
+	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
 	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_mark()
-	atomic_bool incapable;	 // it was made here and never got a capability, for which the kernel asks before writes
+	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
+	// write without a system call.
+	atomic_bool incapable;
 	bool excluded;
 	bool names_told;      // a coarse event has reported the directory's names (dirty.c)
-	struct told told[2];  // what else fine events, and coarse ones, have reported
+	struct told told[2];  // what else was reported: [0] by fine events, [1] by coarse events
 	bool measured, large; // whether `large` is known; whether it is too large for its directory's event
-	uint64_t told_in;     // the report round in which that was so
+	uint64_t told_in;     // the report round for which `names_told` and `told` are valid
 };
 
 // A frame that the peer has not acknowledged, or a change that waits until it is decided how to go on without the peer.
@@ -78,12 +83,14 @@ struct pending {
 
 // A request of the kernel whose reply waits for the local file system, and perhaps for the peer.
 struct op {
-	struct pending pending; // inside the op, so that to wait needs no memory that might be missing
+	struct pending pending; // inside the op, so that waiting needs no allocation, which could fail
 	uint64_t unique;
 	int device;
-	atomic_int waits; // things that are not done yet. The thread that takes it to 0 replies, and sees all before it
-	atomic_int error; // of the first thing that failed
-	struct inode *entry; // the inode in the reply: one look-up less if the kernel does not take the reply
+	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
+	// threads have written.
+	atomic_int waits;
+	atomic_int error;    // of the first thing that failed
+	struct inode *entry; // the inode in the reply; op_done() takes its look-up back if the reply fails
 	uint64_t started_ns;
 	bool sync;
 	uint32_t size;
@@ -115,7 +122,7 @@ struct mirror {
 	struct parts parts;
 	uint64_t mount_id; // of our own mount, so that no other at the same place is unmounted
 	pthread_t threads[MAX_WORKERS], sender, acks, clock;
-	// The mount goes, and nothing may change any more. change_begin() asks it with changes_lock held.
+	// The mount is ending, and no change may begin any more. change_begin() reads this with changes_lock held.
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
 	atomic_bool synced;  // what was on this node before the mount is on its disk. Set after the sync: sync_here()
@@ -128,9 +135,11 @@ struct mirror {
 	atomic_int open_paths;
 	int open_limit;
 	pthread_rwlock_t stripes[STRIPES];
-	pthread_rwlock_t changes_lock; // each change holds it for reading, from event to frame; a writer is between two
+	// Each change holds this for reading, from its event until its frame is sent. So no change is under way while a
+	// thread holds it for writing.
+	pthread_rwlock_t changes_lock;
 
-	pthread_mutex_t stream_lock; // everything below
+	pthread_mutex_t stream_lock; // guards all fields below
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;
 	bool frozen; // no change begins: see mirror_freeze
 	int state, ack;
@@ -144,7 +153,7 @@ struct mirror {
 	uint64_t seq;			// the last frame that was sent
 	uint64_t lag_bytes, lag_frames; // sent, and not applied yet
 	uint64_t said_ns, heard_ns;	// time of our last ping, and of the peer's last answer
-	uint64_t moved_ns;		// time of the peer's last answer that said more than that it lives
+	uint64_t moved_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer's disk is slow, and an event said so
 	bool full;			// the peer's disk is full, and an event said so
 	uint64_t full_ns;		// since when the peer has said so
@@ -170,14 +179,14 @@ struct worker {
 	const char *body; // after the header
 };
 
-// From here on each file uses what stands above it.
+// The declarations below are grouped by file. Each file calls only the files listed before it.
 
 // event.c
 int events_start(struct event_ring *ring);
 void events_free(struct event_ring *ring);
 uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // its number
 void event_say(struct mirror *fs, int kind, int code, const char *text);
-// Both return `error`, and report to Python if it says that this node's disk fails. For the result of a sync:
+// Both functions return `error`. If it means that this node's disk fails, they tell Python. For the result of a sync:
 int event_after_sync(struct mirror *fs, int error);
 // For the result of a read or write of a file:
 int event_after_io(struct mirror *fs, int error);
@@ -255,7 +264,7 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes);
 void inode_put(struct inode *inode, int fd);
 // Keeps an inode open that loses its last name: programs may have it open.
 void inode_keep_open(struct mirror *fs, struct inode *inode);
-// The same for one that never had a name. Takes `fd` over, which can read and write.
+// The same for an inode that never had a name. Takes `fd` over, which can read and write.
 void inode_keep_open_by(struct mirror *fs, struct inode *inode, int fd);
 int inodes_start(struct mirror *fs);
 void inodes_free(struct mirror *fs);
@@ -264,7 +273,8 @@ void inodes_free(struct mirror *fs);
 void times_mark(struct mirror *fs, struct inode *inode);
 void times_send(struct mirror *fs, struct inode *inode);
 void times_send_all(struct mirror *fs);
-// The kernel has forgotten `count` look-ups of the inode. The last one sends its time and frees it.
+// The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time and frees the
+// inode.
 void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count);
 
 // op.c
@@ -275,13 +285,14 @@ void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that. No lock held.
 void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
-// `name` is about to appear, to go, or to stand for another file. `deep`: for a directory, now or then.
+// `name` is about to appear, to go, or to stand for another file. `deep`: it names a directory before or after the
+// change.
 void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
 void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
 void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c
-// Begins a change: waits while changes are frozen, and until the activity log has what this one may touch. The
+// Begins a change: waits while changes are frozen, and until the activity log names what the change may touch. The
 // caller gives the op to change_end(). NULL: the change must not be made, and an error was replied.
 struct op *change_begin(struct worker *worker, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 void change_end(struct mirror *fs, struct op *op, int error);
@@ -317,7 +328,8 @@ handler do_readdir, do_readdirplus, do_fsyncdir;
 // device.c
 int device_mount(struct mirror *fs, char *error, int error_size);
 void *device_worker(void *worker);
-// Unmounts this file system, but nothing else at the same place: below may be the directory's own one. 0 or -errno.
+// Unmounts this file system, but no other mount at the same path: the directory's own disk may be mounted below. 0 or
+// -errno.
 int device_unmount(struct mirror *fs, int flags);
 void device_abort(struct mirror *fs);
 // Ends the workers, even if the mount lives on: another mount namespace, a container's for example, may have a copy.

@@ -101,7 +101,7 @@ int device_mount(struct mirror *fs, char *error, int error_size)
 	return code;
 }
 
-// Another descriptor of the mount, for one worker. A reply must go through the one from which the request came.
+// Another descriptor of the mount, for one worker. A reply must use the descriptor that delivered the request.
 int device_clone(struct mirror *fs)
 {
 	uint32_t master = (uint32_t)fs->device;
@@ -199,7 +199,7 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 {
 	worker->in = (struct fuse_in_header *)request;
 	worker->body = request + sizeof(*worker->in);
-	// The reply is built here. It may overwrite a write's data, but no name: names lie before.
+	// The reply is built here. It may overwrite a write's data, but no name: names lie earlier in the buffer.
 	worker->room = worker->memory + 3 * PAGE;
 	request[size] = 0;
 	serve(worker);

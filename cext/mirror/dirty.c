@@ -2,14 +2,15 @@
 // Reports to the activity log, before each change, what the change may touch.
 //
 // *Coarse* events name 16 MiB of a file, its attributes, all of it, or a directory. A change waits until its coarse
-// event is durable; each is sent once between two checkpoints. A directory's event covers its names and the small files
-// in it, so making a thousand files costs one event. After a crash everything that coarse events named is compared.
+// event is durable. Each zone gets only one coarse event between two checkpoints. A directory's event covers its names
+// and the small files in it, so making a thousand files costs one event. After a crash everything that coarse events
+// named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, or one name. They come in addition while the peer is away, and
 // no change waits for them. If this node did not crash, they say what to send.
 //
-// Because a directory covers small files only, some files are reported as a whole: one that stops being small, and a
-// large one that gets or changes a name. A directory that is made, moved or removed is reported by name (dirty_name).
+// Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
+// name, or is renamed while it is large. A directory that is made, moved or removed is reported by name (dirty_name).
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -20,7 +21,7 @@
 #define SMALL_BYTES  (1u << 20)
 #define COARSE_SHIFT 24
 #define FINE_SHIFT   16
-#define MANY_BYTES   (16ull << 30) // a change of more than this is reported as one of the whole file
+#define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
 // After a checkpoint, and when the peer comes or goes, everything must be reported again.
 static void renew(struct mirror *fs, struct inode *inode)
@@ -42,13 +43,13 @@ static void measure(struct mirror *fs, struct inode *inode)
 	int fd = inode_get(fs, inode);
 
 	// A file with several names counts as large. Else: 1. The name that the data path knows is removed. 2. The
-	// event of that directory stands for the file's next change, but does not lead to the file any more.
+	// file's next change is reported by the event of that directory, where a resync no longer finds the file.
 	inode->large = fd < 0 || inode_stat(fd, &st) || st.st_size > SMALL_BYTES || st.st_nlink > 1;
 	inode->measured = true;
 	inode_put(inode, fd);
 }
 
-// Whether the event of its directory covers this file. `*grew`: it did until this change.
+// Whether the event of its directory covers this file. `*grew`: this change makes the file too large for that.
 static bool is_small(struct mirror *fs, struct inode *inode, uint64_t end, bool *grew)
 {
 	if (S_ISDIR(inode->mode) || !inode->parent || !inode->name)

@@ -91,7 +91,7 @@ uint64_t event_put(struct mirror *fs, const struct mirror_event *event)
 void event_wait_room(struct event_ring *ring)
 {
 	HOLD_LOCK(&ring->lock);
-	// A quarter stays free for the events of changes that have found room and not used it yet.
+	// A quarter of the ring stays free for changes that have passed this check but not yet added their events.
 	while (ring->head - ring->tail > EVENT_RING * 3 / 4 && !ring->closed)
 		pthread_cond_wait(&ring->wake, &ring->lock);
 }
@@ -116,7 +116,7 @@ int event_after_io(struct mirror *fs, int error)
 {
 	uint64_t now = steady_ns();
 
-	// Other errors, a full disk for one, concern only the program. One event a second is enough.
+	// Other errors, such as a full disk, concern only the program. One event a second is enough.
 	if ((error == -EIO || error == -EROFS) && now - atomic_load(&fs->disk_told_ns) > 1000000000) {
 		atomic_store(&fs->disk_told_ns, now);
 		event_say(fs, MIRROR_EVENT_DISK_FAILED, -error, strerror(-error));

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Operations on a file's data: read, write, sync. The kernel does not ask to open or close a file. A write goes to the
-// peer first and then to the local file, so that both nodes work at the same time; but not if the local disk may be too
-// full for it. A large write travels in pieces: the peer applies one while the next is on its way.
+// peer first and then to the local file, so that both nodes work at the same time. If the local disk is nearly full,
+// the write goes to the local file first. A large write travels in pieces: the peer applies one while the next is on
+// its way.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -132,7 +133,9 @@ static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const s
 			 int *error)
 {
 	const char *data = (const char *)(in + 1);
-	// Both disks are often full at the same moment. The peer would wait for room before it took the write back.
+	// On a nearly full disk write locally first, because the peer's disk is often full, too. Otherwise: 1. The peer
+	// gets a write that fails here. 2. The peer waits for room for that write, and never reaches the frames that
+	// undo it.
 	bool here_first = has_little_room(fd);
 	size_t done;
 
@@ -170,9 +173,9 @@ void do_write(struct worker *worker)
 	change_end(fs, op, done ? 0 : error);
 }
 
-// The first sync after the mount is one of everything: after a takeover a database relies on files that this node
-// received as secondary, and does not sync them itself. The sync of an excluded file does not count as that first one:
-// PostgreSQL begins with its postmaster.pid, which is often excluded. 0 or -errno.
+// The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
+// node received as secondary, and does not sync them itself. The sync of an excluded file does not count as the first
+// sync: PostgreSQL begins with its postmaster.pid, which is often excluded. 0 or -errno.
 static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool data_only)
 {
 	if (!inode->excluded && !atomic_load(&fs->synced)) {
@@ -185,8 +188,9 @@ static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool 
 	return (data_only ? fdatasync(fd) : fsync(fd)) ? -errno : 0;
 }
 
-// The peer starts its sync first, so that both disks work at the same time. Gives `fd` back before it answers: after
-// that the program may delete the file, and the kernel forget the inode.
+// The peer starts its sync first, so that both disks work at the same time. This function gives `fd` back before it
+// replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is freed. 2. inode_put() uses
+// the freed inode.
 static void sync_inode(struct worker *worker, struct inode *inode, int fd)
 {
 	struct mirror *fs = worker->fs;

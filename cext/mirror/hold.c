@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Holds the secondary's copy as it is for a moment, so that it can be cloned as it was at one time. The primary's
-// changes wait meanwhile; say_alive() tells the primary that this process lives.
+// Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
+// primary's changes wait meanwhile; say_alive() tells the primary that this process lives.
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>

@@ -166,15 +166,16 @@ int inode_make(int dir, int op, const char *name, const char *target, uint32_t m
 {
 	int done = make(dir, op, name, target, mode, rdev, fd);
 
-	// Only root may use the blocks that ext4 reserves, and both nodes must have the same last block.
+	// Act as root again. Only root may use the blocks that ext4 reserves, and both nodes must run out of room at
+	// the same point.
 	inode_act_as(0, 0, acting_umask);
 	return done;
 }
 
 int inode_thread_start(void)
 {
-	// The memory of a thread's own variables is allocated at the first access. If there is none, the process ends:
-	// better now than in the middle of an operation.
+	// Touch a thread-local variable now. libc allocates such variables at the first access, and ends the process if
+	// memory is short. That must not happen in the middle of an operation.
 	acting_umask = 0xffff;
 	// Gives the thread its own umask. With default ACLs it decides the mode of a new inode.
 	if (unshare(CLONE_FS))

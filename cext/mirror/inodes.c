@@ -111,7 +111,7 @@ static int look_up(struct mirror *fs, struct inode *parent, const char *name, in
 	return inode ? 0 : -ENOMEM;
 }
 
-// Makes `fd` the inode's own descriptor, unless it has one. False: it has.
+// Makes `fd` the inode's own descriptor. False: the inode already has a descriptor, and keeps it.
 static bool adopt(struct mirror *fs, struct inode *inode, int fd)
 {
 	int none = -1;
@@ -179,7 +179,7 @@ void inode_retire(struct mirror *fs, struct inode *inode)
 		destroy(fs, inode);
 		if (!parent)
 			return;
-		inode = parent; // it may have waited for this child only
+		inode = parent; // this child may have held the parent's last reference
 	}
 }
 

@@ -11,7 +11,7 @@
 // of a third frame has to be moved.
 #define PIECE	   (2 * (WIRE_CHUNK + sizeof(struct frame)))
 #define ACK_EVERY  (1 << 20) // bytes that are applied before an ack for which nobody waits
-#define FRAME_COST 4096	     // bytes that a frame counts beside its data: small frames take time, too
+#define FRAME_COST 4096	     // added to each frame's size for ACK_EVERY: small frames take time, too
 
 int receiver_fail(struct receiver *receiver, int code, const char *why)
 {
@@ -52,8 +52,9 @@ static bool is_over(const struct receiver *receiver)
 	return poll(waiting, 2, 200) > 0;
 }
 
-// Applies a frame. While the disk is full it tries again, and applications on the primary wait, until there is room or
-// the primary gives up. This copy then is what the primary's was at one moment, and may be promoted.
+// Applies a frame. While the disk is full, tries the frame again until there is room or the primary drops this peer.
+// Applications on the primary wait meanwhile. No frame is skipped, so this copy stays a state that the primary's copy
+// once had, and may be promoted.
 static int apply_in_time(struct receiver *receiver, struct intake *intake, const struct frame *frame,
 			 const char *payload)
 {

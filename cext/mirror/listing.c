@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Reads directories. The kernel opens and closes them without a request, and says where to read on: a place that stays
-// valid on ext4, XFS and Btrfs while names change. It remembers a list that was read to its end until a name changes.
+// Reads directories. The kernel opens and closes them without a request. Each request to read carries the offset at
+// which to go on; on ext4, XFS and Btrfs that offset stays valid while names change. The kernel caches a complete
+// listing until a name in the directory changes.
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <errno.h>
@@ -27,7 +28,8 @@ static void fill_dirent(struct fuse_dirent *out, int part, const struct entry *e
 	memcpy(out->name, entry->name, len);
 }
 
-// An entry with its attributes, which spares the kernel a look-up. If they cannot be read the kernel does it itself.
+// An entry with its attributes, which spares the kernel a look-up. If they cannot be read, the kernel looks the name up
+// later.
 static void fill_plus(struct worker *worker, struct fuse_direntplus *out, int fd, const struct entry *entry, size_t len)
 {
 	struct inode *parent = inode_of(worker->fs, worker->in->nodeid), *inode = NULL;

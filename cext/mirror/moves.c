@@ -66,7 +66,7 @@ void do_link(struct worker *worker)
 	change_end(fs, op, make_link(worker, parent, inode, name, op));
 }
 
-// Keeps the file open that is about to lose this name: a program may be using it.
+// The file is about to lose this name. Keeps it open, because a program may be using it.
 static void keep_open(struct mirror *fs, struct inode *parent, const char *name)
 {
 	struct inode *inode;
@@ -77,8 +77,9 @@ static void keep_open(struct mirror *fs, struct inode *parent, const char *name)
 		inode_keep_open(fs, inode);
 }
 
-// To be called after a name of the inode was removed here and before that is sent. An inode without any name ends with
-// the programs that have it open, so the peer need not know it.
+// Tells the peer the inode's fid if the inode still has other names. Call this after a name was removed here, and
+// before the removal is sent. An inode without any name exists only until programs close it, so the peer need not know
+// it.
 static void bind_survivor(struct mirror *fs, struct inode *inode)
 {
 	struct stat st;

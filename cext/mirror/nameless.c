@@ -55,7 +55,7 @@ int mirror_look_up(struct mirror *fs, const char *path)
 
 	for (char *name = rest ? strtok_r(rest, "/", &save) : NULL; name && !error; name = strtok_r(NULL, "/", &save)) {
 		error = names_look_up(fs, at, name, &st, &next);
-		inode_forget(fs, at, 1); // it stays while a child has its name in it
+		inode_forget(fs, at, 1); // the directory's inode stays, because its child refers to it
 		at = error ? fs->root : next;
 	}
 	inode_forget(fs, at, 1);

@@ -48,7 +48,7 @@ void *peer_sender(void *context)
 	prctl(PR_SET_NAME, "mirror-send");
 	HOLD_LOCK(&fs->stream_lock);
 	while (fs->state == MIRROR_PAIRED) {
-		bool is_full = fs->queue; // the socket: stream_push() has sent what it took
+		bool is_full = fs->queue; // the socket is full if stream_push() left data in the queue
 
 		if (!is_full)
 			pthread_cond_wait(&fs->stream_wake, &fs->stream_lock);
@@ -71,7 +71,8 @@ static void append(struct pending *pending, struct pending ***end)
 	*end = &pending->next;
 }
 
-// The peer has applied all up to `seq`. What waits for its disk goes to `syncs`, the rest to `done`. stream_lock held.
+// The peer has applied all up to `seq`. Frames that wait for the peer's disk move to `syncs`, all others to `done`.
+// stream_lock held.
 static void take_applied(struct mirror *fs, uint64_t seq, struct pending ***done)
 {
 	while (fs->first && fs->first->seq <= seq) {
@@ -211,8 +212,8 @@ void *peer_acks(void *context)
 	return NULL;
 }
 
-// How long (ns) the peer has owed an answer to `pending`: since that was sent, or since its last answer at `last_ns` if
-// that came later. So a peer behind a slow network that makes progress is not lost.
+// How long (ns) the peer has been silent about `pending`. The time counts from the sending of that frame, or from the
+// peer's last answer (`last_ns`), whichever is later. So a peer behind a slow network that makes progress is not lost.
 static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint64_t now)
 {
 	uint64_t since = !pending ? now : pending->sent_ns > last_ns ? pending->sent_ns : last_ns;
@@ -228,18 +229,20 @@ static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 	for (const struct pending *each = fs->syncs; each; each = each->next)
 		if (now > each->sent_ns && now - each->sent_ns > longest)
 			longest = now - each->sent_ns;
-	// In mode async no change waits for an answer, but all wait to be sent.
+	// Also count how long the peer has waited for room on its disk, even in mode async, where no change waits for
+	// an answer.
 	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_ns > longest)
 		longest = fs->full_heard_ns - fs->full_ns;
 	return longest;
 }
 
-// A silent peer is lost. For a slow one applications wait, at most PATIENCE times the limit; an event tells of it.
+// Drops a peer that is silent for `peer_ms`. A peer that answers but has a slow disk gets PATIENCE times as long.
+// Applications wait meanwhile, and an event reports the slow disk.
 static void watch_peer(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	uint64_t now = steady_ns(), limit = fs->config.peer_ms * 1000000ull, busy = busy_ns(fs, now);
-	const char *full = fs->full ? "the peer's disk has no space left" : NULL; // its last word
+	const char *full = fs->full ? "the peer's disk has no space left" : NULL; // as the peer last reported
 	bool is_slow = busy > limit / 2, is_news = is_slow && !fs->slow && !fs->full;
 
 	if (fs->state != MIRROR_PAIRED)

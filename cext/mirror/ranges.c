@@ -23,7 +23,8 @@ void do_fallocate(struct worker *worker)
 
 	if (fd < 0)
 		return;
-	// The kernel says of a write whether the caller may keep the set-user-ID bits, but not of a fallocate.
+	// For a write the kernel says whether to clear the set-user-ID bits. For fallocate it does not, so clear them
+	// unless the caller is root.
 	if (worker->in->uid)
 		drop_privileges(worker, inode);
 	pthread_rwlock_wrlock(inode_stripe(fs, inode));
@@ -117,8 +118,8 @@ void do_copy(struct worker *worker)
 	struct op *op;
 	int fd;
 
-	// The peer does not have an excluded file either. And it may be unable to copy from one part to another,
-	// because they may be on two file systems there.
+	// The peer cannot copy from an excluded file, which it does not have. It may also be unable to copy from one
+	// part to another, because it may keep them on two file systems.
 	if ((from->excluded && !to->excluded) || handle_part(&from->handle) != handle_part(&to->handle)) {
 		reply(worker, -EXDEV, NULL, 0);
 		return;

@@ -56,7 +56,7 @@ struct receiver {
 	struct intake intake;	   // only the thread that reads the stream uses it
 	_Atomic uint64_t acked;	   // the primary was told that all up to this frame is applied; orders nothing
 	pthread_mutex_t send_lock; // acks come from several threads
-	atomic_uint acks_sent;	   // their number, by which say_alive() sees that nobody need speak; orders nothing
+	atomic_uint acks_sent;	   // say_alive() stays quiet while this count rises; orders nothing
 	pthread_t alive;
 	// For threads.c and syncs.c, guarded by threads_lock:
 	pthread_mutex_t threads_lock;
@@ -102,7 +102,7 @@ int receiver_fail(struct receiver *receiver, int code, const char *why); // retu
 // Applies what has arrived, or waits a little for more. False: the stream is over.
 bool receiver_take_in(struct receiver *receiver);
 
-// hold.c: what changes the copy does so between these two.
+// hold.c: a thread may change the copy only between these two calls.
 void apply_begin(void);
 void apply_end(void);
 

@@ -1,15 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // Sends the changes to the peer as one ordered stream. A worker writes its frame into the socket itself, which saves
 // waking another thread. What does not fit is left to the sender thread, so that no worker waits for the network.
-// Frames for which nobody waits are left to it, too: many of them go together, and cost both nodes much less.
+// The sender thread also sends the frames for which no program waits. It sends many of them together, which costs both
+// nodes much less.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include "datapath.h"
 
-#define LAG_FRAMES  4096  // frames without acknowledgement, above which every operation waits: an fsync waits for them
-#define BATCH_BYTES 32768 // frames that can wait are sent when there is more of them
+// With more unacknowledged frames every operation waits, so that an fsync never queues behind too many.
+#define LAG_FRAMES  4096
+#define BATCH_BYTES 32768 // queued frames are sent at once when they exceed this size
 
 void stream_drop_queue(struct mirror *fs)
 {
@@ -88,7 +90,7 @@ static void send_now(struct mirror *fs, const struct iovec *parts, int count, si
 		queue_rest(fs, parts, count, (size_t)sent, total);
 }
 
-// `hurry`: somebody waits for the peer's answer.
+// `hurry`: an operation waits for the peer's answer.
 static void send_or_queue(struct mirror *fs, const struct iovec *parts, int count, bool hurry)
 {
 	size_t total = 0;
@@ -173,7 +175,7 @@ static void expect_ack(struct mirror *fs, const struct change *change, uint32_t 
 	fs->lag_frames++;
 }
 
-// Gives the frame its number and sends it. `hash` is the payload's. `change` is NULL for what no program asked for.
+// Gives the frame its number and sends it. `hash` is the payload's. `change` is NULL for BIND, UNBIND and PING.
 static void send_frame(struct mirror *fs, struct frame *frame, const struct change *change, const struct iovec *payload,
 		       int count, uint64_t hash)
 {
@@ -189,7 +191,9 @@ static void send_frame(struct mirror *fs, struct frame *frame, const struct chan
 	for (int i = 0; i < count; i++)
 		parts[i + 1] = payload[i];
 	expect_ack(fs, change, (uint32_t)sizeof(*frame) + frame->size, waits);
-	if (fs->state == MIRROR_PAIRED) // else there was no memory, and the next session would begin with this frame
+	// expect_ack() drops the peer if memory is short. Do not queue the frame then: the next session would send it
+	// first.
+	if (fs->state == MIRROR_PAIRED)
 		send_or_queue(fs, parts, count + 1, frame->flags & WIRE_WANT_ACK);
 }
 
@@ -263,8 +267,8 @@ static int payload_of(struct change *change, struct iovec parts[3])
 }
 
 // Whether the peer can be told about this inode. If the inode lost its last name before this session began, the peer
-// neither has nor needs it: it ends when programs close it. If it has names that the data path does not know
-// (nameless.c), the copies need a comparison, and the peer is dropped.
+// neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data path
+// does not know (nameless.c), this drops the peer, and a resync must send the change.
 static bool reachable(struct mirror *fs, struct inode *inode)
 {
 	stream_bind(fs, inode);
@@ -298,7 +302,7 @@ void stream_change_locked(struct mirror *fs, struct change *change)
 		return;
 	if (fs->state == MIRROR_PAIRED)
 		send_change(fs, change);
-	// waits == 1: `op` does not wait yet. It does if send_change() has just queued it and then lost the peer.
+	// Queue `op` only once. If send_change() has queued it and then lost the peer, `waits` is above 1.
 	if (fs->state == MIRROR_UNDECIDED && change->op && change->op->waits == 1)
 		await(fs, &change->op->pending, change->op);
 	if (fs->state == MIRROR_REFUSING && change->op)

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// The secondary's threads take turns. One reads the stream and applies it. When it meets an fsync and another thread is
-// free, that thread reads on, and the first does the fsync at once. So changes to other files do not wait for the disk,
-// and the fsync does not wait for a thread to wake up. There is a reader at any time.
+// The secondary's threads take turns. One thread reads the stream and applies it. When the reader meets an fsync and
+// another thread is free, the free thread becomes the reader, and the old reader does the fsync at once. So changes to
+// other files do not wait for the disk, and the fsync does not wait for a thread to wake up. There is a reader at any
+// time.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
@@ -13,7 +14,8 @@
 // Must be less than `peer_ms`, after which the primary gives a silent peer up. farmd/config/mirrorfile.py sees to it.
 #define ALIVE_MS 300
 
-// Reads until the stream ends, or until there is an fsync to do and a free thread to read on. Unlocks meanwhile.
+// Reads until the stream ends, or until there is an fsync to do and a free thread to read on. Releases threads_lock
+// while it reads.
 static void read_on(struct receiver *receiver)
 {
 	bool goes_on = true;

@@ -70,7 +70,7 @@ void times_send_all(struct mirror *fs)
 {
 	struct inode *inode;
 
-	// Not for ever, if programs mark files as fast as they are sent.
+	// The loop is bounded, because programs may change files as fast as their times are sent.
 	for (int i = 0; i < 65536 && (inode = take_listed(fs, NULL)); i++)
 		send_unlisted(fs, inode);
 }

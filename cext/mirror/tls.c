@@ -136,8 +136,8 @@ void mirror_tls_close(struct mirror_tls *tls)
 	free(tls);
 }
 
-// Encrypts as much of `data` as there is room for; returns the number of bytes or -errno. Never more: an encrypted
-// record must be sent in its turn, or the peer cannot read those after it.
+// Encrypts as much of `data` as there is room for; returns the number of bytes or -errno. It must not encrypt more than
+// the buffer holds: if one encrypted record is not sent, the peer cannot decrypt any later record.
 static ssize_t encrypt(struct mirror_tls *tls, const char *data, size_t size)
 {
 	size_t done = 0;

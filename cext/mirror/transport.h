@@ -26,7 +26,8 @@ ssize_t transport_receive(struct transport *transport, void *buffer, size_t size
 int transport_wait(struct transport *transport, int output, int timeout_ms);
 void transport_shutdown(struct transport *transport);
 
-// Whether the socket lacks bytes that transport_send() took. Its next call, also one without data, sends them.
+// Whether transport_send() has accepted bytes that it has not yet written to the socket. Its next call sends them, even
+// a call without data.
 int transport_pending(struct transport *transport);
 
 ssize_t tls_send(struct mirror_tls *tls, const struct iovec *parts, int count);

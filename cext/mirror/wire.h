@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // The format of the replication stream: frames from the primary, acknowledgements from the secondary. Little-endian.
 //
-// A frame names an inode by its `fid`, a number that the primary chose. 1 is the replicated directory. The secondary
-// learns any other from the frame that creates the inode, or from BIND (directory and name), for one session.
+// A frame names an inode by its `fid`, a number that the primary chose. Fid 1 is the replicated directory. The
+// secondary learns any other fid from the frame that creates the inode, or from BIND (directory and name). It remembers
+// fids for one session.
 #ifndef FARM_MIRROR_WIRE_H
 #define FARM_MIRROR_WIRE_H
 
