@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Two whole servers with etcd as their third vote. Each is primary of one mirror, and has the copy of the other."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from farmd.lab import netns
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.lab.plan import GATEWAY, VIP
+from tests.servers.conftest import MakeServers
+from tests.servers.counting import asking
+from tests.servers.database import PAIR, add_module, form_farm, get_power, lose_power, must, wait_listed
+
+pytestmark = pytest.mark.lab
+
+PORTS = {"one": 8081, "two": 8082}
+HOME = dict(zip(PORTS, PAIR, strict=True))
+ASKS = {name: f"timeout 1 bash -c 'cat < /dev/tcp/{VIP}/{port}'" for name, port in PORTS.items()}
+STORE = f"{GATEWAY}:2379"
+COUNTER = """\
+import contextlib, os, socket, sys
+file = os.open("number", os.O_RDWR | os.O_CREAT | os.O_SYNC)
+number = found = int(os.read(file, 16) or b"0", 16)
+server = socket.create_server(("", int(sys.argv[1])))
+while True:
+    with server.accept()[0] as client:
+        number += 1
+        os.pwrite(file, b"%16x" % number, 0)
+        with contextlib.suppress(OSError):
+            client.sendall(b"%x %x\\n" % (number, found))
+"""
+UNIT = "[Service]\nWorkingDirectory=/srv/{name}\nExecStart=python3 /opt/counter.py {port}\n"
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    lab = module_servers(len(PAIR), clients=1)
+    command = ["etcd", f"--data-dir={tmp_path_factory.mktemp('etcd')}", "--log-level=error"]
+    command += [f"--listen-client-urls=http://{STORE}", f"--advertise-client-urls=http://{STORE}"]
+    with subprocess.Popen(netns.enter(lab.plan.switch, command)) as etcd:
+        try:
+            form_farm(lab, package)
+            must(lab, "node1", "farmctl", "third-vote", f"etcd://{STORE}")
+            for name in PORTS:
+                add_counter(lab, name)
+            yield lab
+        finally:
+            etcd.terminate()
+
+
+def add_counter(lab: Lab, name: str) -> None:
+    for node in PAIR:
+        lab.server(node).path("/opt/counter.py").write_text(COUNTER)
+        lab.server(node).path(f"/etc/systemd/system/{name}.service").write_text(
+            UNIT.format(name=name, port=PORTS[name])
+        )
+        must(lab, node, "systemctl", "daemon-reload")
+    must(lab, "node1", "mkdir", f"/srv/{name}")
+    must(lab, "node1", "systemctl", "start", name)
+    add_module(lab, "mirror", name, f"--service {name} --port {PORTS[name]}/tcp")
+
+
+@pytest.fixture
+def crossed(lab: Lab) -> Lab:
+    """Each module runs on its own server, and is in sync."""
+    lab.heal()
+    Farm(lab).wait_serving(PAIR, seconds=120)
+    for name, node in HOME.items():
+        wait_in_sync(lab, name)
+        if lab.api(node).module(name).data["state"] != "PRIM":
+            must(lab, PAIR[1 - PAIR.index(node)], "farmctl", "module", "swap", name)
+        wait_listed(lab, node, name, "PRIM  ")
+        wait_in_sync(lab, name)
+    return lab
+
+
+def wait_in_sync(lab: Lab, name: str) -> None:
+    def is_so() -> bool:
+        modules = [lab.api(node).module(name).data for node in PAIR]
+        return {module["state"] for module in modules if module["readiness"] == "Ready"} == {"PRIM", "SECOND"}
+
+    Farm(lab).wait(f"{name} is in sync", is_so, seconds=120)
+
+
+def has_both(lab: Lab, node: str) -> bool:
+    return Farm(lab).serves(node) and all(lab.api(node).module(name).data["state"] == "ALONE" for name in PORTS)
+
+
+@pytest.mark.parametrize("way_back_s", [0, 0.1, 0.3, 0.6, None])
+def test_both_are_served_when_only_the_way_between_the_servers_breaks(
+    crossed: Lab, way_back_s: float | None, tmp_path: Path
+) -> None:
+    """The way back breaks so much later, or never."""
+    with asking(crossed, tmp_path, ASKS):
+        crossed.cut("node1", "node2")
+        if way_back_s is not None:
+            time.sleep(way_back_s)
+            crossed.cut("node2", "node1")
+        Farm(crossed).wait("one server has both", lambda: any(has_both(crossed, node) for node in PAIR), seconds=60)
+
+
+def test_both_are_served_when_a_server_loses_its_power(crossed: Lab, tmp_path: Path) -> None:
+    with asking(crossed, tmp_path, ASKS):
+        lose_power(crossed, "node1")
+    get_power(crossed, "node1")
