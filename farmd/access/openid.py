@@ -11,7 +11,6 @@ import asyncio
 import base64
 import hashlib
 import json
-import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
+from farmd.base import tls
 from farmd.base.errors import FarmError, NotPermitted, PeerError
 from farmd.base.httpcall import exchange
 from farmd.config.positions import Mistake
@@ -123,7 +123,7 @@ async def _ask(method: str, url: str, headers: Mapping[str, str], body: bytes = 
     host, target = parts.hostname or "", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     try:
         async with asyncio.timeout(_WITHIN_S):
-            connection = await asyncio.open_connection(host, parts.port or 443, ssl=ssl.create_default_context())
+            connection = await asyncio.open_connection(host, parts.port or 443, ssl=tls.public())
             answer = await exchange(connection, method, target, {"Host": parts.netloc, **headers}, body)
         found = json.loads(answer.body)
     except (OSError, ValueError) as error:  # TimeoutError is an OSError.

@@ -1,9 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How farmd's clients believe servers, where these do not have a public certificate."""
+"""All of farmd's settings for TLS, but for those of the mirror's data path, which is C (`cext/mirror/tls.c`)."""
 
 from __future__ import annotations
 
 import ssl
+from pathlib import Path
+
+
+def public() -> ssl.SSLContext:
+    """For servers outside the cluster: an authority that this system trusts has signed their certificates."""
+    return ssl.create_default_context()
 
 
 def unchecked() -> ssl.SSLContext:
@@ -17,4 +23,22 @@ def signed_by(authority_pem: str) -> ssl.SSLContext:
     """For servers of our cluster: its own authority has signed their certificates."""
     context = ssl.create_default_context(cadata=authority_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
+    return context
+
+
+def for_browsers(certificate: Path, key: Path) -> ssl.SSLContext:
+    """A server that shows this certificate, and asks for none. Raises OSError."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.load_cert_chain(certificate, key)
+    return context
+
+
+def mutual(certificate: Path, key: Path, authority: Path, *, is_server: bool) -> ssl.SSLContext:
+    """Both sides show a certificate of `authority`, and TLS is 1.3 or newer. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(certificate, key)
+    context.load_verify_locations(authority)
     return context

@@ -6,11 +6,11 @@ from __future__ import annotations
 import base64
 import http.client
 import json
-import ssl
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
+from farmd.base import tls
 from farmd.registers.store import ANSWER_S, StoredValue, connection_to, no_answer
 
 
@@ -22,7 +22,7 @@ class EtcdStore:
         url = urlsplit(place)
         self._hosts = url.netloc.split(",")
         self._prefix = url.path.strip("/") or "farmd"
-        self._tls = ssl.create_default_context() if url.scheme == "etcds" else None
+        self._tls = tls.public() if url.scheme == "etcds" else None
         self._token = ""
 
     def read(self, name: str) -> StoredValue:

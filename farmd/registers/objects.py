@@ -10,11 +10,11 @@ from __future__ import annotations
 import hashlib
 import hmac
 import http.client
-import ssl
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from urllib.parse import quote, urlsplit
 
+from farmd.base import tls
 from farmd.registers.store import StoredValue, connection_to, no_answer
 
 _MOST_BYTES = 1 << 16
@@ -29,7 +29,7 @@ class ObjectStore:
         self._place, self._credentials = place, credentials
         url = urlsplit(place)
         self._host, self._path = url.netloc, url.path.rstrip("/")
-        self._tls = ssl.create_default_context() if url.scheme == "https" else None
+        self._tls = tls.public() if url.scheme == "https" else None
 
     def read(self, name: str) -> StoredValue:
         """See `RegisterStore`."""

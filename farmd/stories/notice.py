@@ -7,7 +7,6 @@ import http.client
 import json
 import smtplib
 import socket
-import ssl
 from collections.abc import Iterator
 from email.message import EmailMessage
 from email.utils import formatdate, make_msgid
@@ -50,7 +49,7 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> None:
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
     host, port = notify.smtp
     # Without a password as mail servers do among themselves: better with an unchecked certificate than without TLS.
-    secure = ssl.create_default_context() if notify.user else tls.unchecked()
+    secure = tls.public() if notify.user else tls.unchecked()
     connected: smtplib.SMTP
     if port == _TLS_FROM_THE_START:
         connected = smtplib.SMTP_SSL(host, port, timeout=_PATIENCE_S, context=secure)

@@ -13,16 +13,10 @@ import contextlib
 import ssl
 from pathlib import Path
 
+from farmd.base.tls import for_browsers
 from farmd.joining.founding import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
 _LOOK_S = 2.0
-
-
-def _context(certificate: Path, key: Path) -> ssl.SSLContext:
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    tls.minimum_version = ssl.TLSVersion.TLSv1_2
-    tls.load_cert_chain(certificate, key)
-    return tls
 
 
 def _stamp(file: Path) -> int:
@@ -37,7 +31,7 @@ class ShownCertificates:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self.tls = _context(folder / CERTIFICATE, folder / KEY)
+        self.tls = for_browsers(folder / CERTIFICATE, folder / KEY)
         self.tls.sni_callback = self._choose
         self._named: ssl.SSLContext | None = None
         self._stamps = {CERTIFICATE: _stamp(folder / CERTIFICATE), NAMED: 0}
@@ -57,7 +51,7 @@ class ShownCertificates:
                 self._stamps[CERTIFICATE] = now[CERTIFICATE]
             if now[NAMED] != self._stamps[NAMED]:
                 found = bool(now[NAMED])
-                self._named = _context(self._folder / NAMED, self._folder / NAMED_KEY) if found else None
+                self._named = for_browsers(self._folder / NAMED, self._folder / NAMED_KEY) if found else None
                 self._stamps[NAMED] = now[NAMED]
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from farmd.base.certificates import certificate
 from farmd.base.durable import sync_tree
 from farmd.base.errors import BadRequest, PeerError, Refused
+from farmd.base.tls import mutual
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
@@ -71,20 +72,11 @@ class Keys:
 
     def client(self) -> ssl.SSLContext:
         """TLS for the side that calls. Give it the other side's name as `server_hostname`."""
-        return self._context(ssl.PROTOCOL_TLS_CLIENT)
+        return mutual(self.folder / CERTIFICATE, self.folder / KEY, self.folder / AUTHORITY, is_server=False)
 
     def server(self) -> ssl.SSLContext:
         """TLS for the side that is called. The caller must have a certificate of the same authority."""
-        return self._context(ssl.PROTOCOL_TLS_SERVER)
-
-    def _context(self, side: int) -> ssl.SSLContext:
-        """Both sides show a certificate, and TLS is 1.3 or newer. `cext/mirror/tls.c` has the same settings."""
-        context = ssl.SSLContext(side)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.load_cert_chain(self.folder / CERTIFICATE, self.folder / KEY)
-        context.load_verify_locations(self.folder / AUTHORITY)
-        return context
+        return mutual(self.folder / CERTIFICATE, self.folder / KEY, self.folder / AUTHORITY, is_server=True)
 
     def for_data_path(self, peer: int) -> dict[str, str]:
         """The paths of the key files and the peer's name, as fields for an order to the data path's process."""
@@ -104,12 +96,12 @@ def _unreadable(path: Path) -> str:
     return "" if "-----BEGIN " in text else "it is no PEM file"
 
 
-def check_name(tls: ssl.SSLObject | ssl.SSLSocket, wanted: str) -> None:
-    """Raise PeerError if the other side's certificate is not for `wanted`."""
+def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
+    """Raise PeerError if the other side's certificate is for none of `wanted`."""
     known: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
     names = [value for kind, value in known if kind == "DNS"]
-    if wanted not in names:
-        cause = f"its certificate is for {', '.join(map(str, names)) or 'nobody'}, not for {wanted}"
+    if not set(wanted) & set(names):
+        cause = f"its certificate is for {', '.join(map(str, names)) or 'nobody'}, not for {' or '.join(wanted)}"
         raise PeerError("the peer", cause, "See that each node has its own folder of keys")
 
 
