@@ -5,7 +5,7 @@
 
 A caller sends one line of JSON over mutual TLS 1.3, and gets one line back when the answer is durable. In a farm a
 majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER. With
-`--alone` this server is the only voter.
+`--alone` this server is the only voter, and answers only the mirror's two nodes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from farmd.base.accepting import BACKLOG, Acceptor
 from farmd.base.errors import FarmError
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
-from farmd.mirror.connection.keys import Keys
+from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.registers.voterdisk import ALONE, VoterDisk
 from farmd.registers.voterjson import answer_data, read_ask
 
@@ -40,8 +40,9 @@ _LOOK_S = 1.0
 class RegisterServer:
     """Answers questions, one at a time."""
 
-    def __init__(self, disk: VoterDisk) -> None:
-        self._disk = disk
+    def __init__(self, disk: VoterDisk, *, only_nodes: bool = False) -> None:
+        """`only_nodes`: refuse a certificate that names no node of the mirror. Voters of a farm also ask each other."""
+        self._disk, self._only_nodes = disk, only_nodes
         self._callers: set[asyncio.StreamWriter] = set()
         self.era = 0
         """Rises when the keys change. A caller that connected with the old keys is not served any more."""
@@ -63,6 +64,8 @@ class RegisterServer:
                         line = await reader.readline()
                     if not line:
                         break
+                    if self._only_nodes:
+                        check_name(writer.get_extra_info("ssl_object"), node_name(1), node_name(2))
                     answer = answer_data(self._disk.answer(read_ask(json.loads(line))))
                 except TimeoutError:
                     break
@@ -98,8 +101,7 @@ async def _let_in(server: RegisterServer, tls: ssl.SSLContext, caller: socket.so
     )
 
 
-async def _run(listen: tuple[str, int], disk: VoterDisk, keys: Keys) -> None:
-    server = RegisterServer(disk)
+async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> None:
     family = socket.AF_INET6 if ":" in listen[0] else socket.AF_INET
     with socket.create_server(listen, family=family, backlog=BACKLOG) as listener:
         listener.setblocking(False)
@@ -123,9 +125,9 @@ def main() -> None:
     parser.add_argument("--keys", required=True, type=Path)
     parser.add_argument("--alone", action="store_true", help="this server decides alone, as a mirror's witness")
     arguments = parser.parse_args()
-    disk = VoterDisk(arguments.folder, ALONE if arguments.alone else None)
+    server = RegisterServer(VoterDisk(arguments.folder, ALONE if arguments.alone else None), only_nodes=arguments.alone)
     with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(_run(address(arguments.listen), disk, Keys(arguments.keys)))
+        asyncio.run(_run(address(arguments.listen), server, Keys(arguments.keys)))
 
 
 if __name__ == "__main__":

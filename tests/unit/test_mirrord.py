@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError, Refused
+from farmd.base.tls import unchecked
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, check, load, save
 from farmd.daemon.mirrormodule import keys_of
@@ -265,7 +266,7 @@ async def _registers(folder: Path, keys: Path) -> AsyncIterator[tuple[str, int]]
     """The process that keeps registers, once it listens."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         place: tuple[str, int] = free.getsockname()[:2]
-    serving = asyncio.create_task(server._run(place, VoterDisk(folder, ALONE), Keys(keys / "witness")))
+    serving = asyncio.create_task(server._run(place, RegisterServer(VoterDisk(folder, ALONE)), Keys(keys / "witness")))
     for _ in range(300):
         with contextlib.suppress(ConnectionRefusedError):
             (await asyncio.open_connection(*place))[1].close()
@@ -329,6 +330,28 @@ def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.Mo
             assert not await answers(place, removed, 1)
 
     asyncio.run(check())
+
+
+@pytest.mark.parametrize("caller", ["node-1", "node-2", "witness", "nobody"])
+def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: str) -> None:
+    make(tmp_path / "keys", "db")
+    tls = unchecked if caller == "nobody" else Keys(tmp_path / "keys" / caller).client
+
+    async def is_answered() -> bool:
+        serve = RegisterServer(VoterDisk(tmp_path, ALONE), only_nodes=True).serve
+        async with await asyncio.start_server(
+            serve, "127.0.0.1", 0, ssl=Keys(tmp_path / "keys/witness").server()
+        ) as on:
+            voters = VoterConnections({ONE: on.sockets[0].getsockname()}, tls, WITNESS)
+            try:
+                await voters.carry_out(Change(MIRROR.hex(), b"", b"mine", lambda: 7), 30 if "node" in caller else 2)
+            except PeerError:
+                return False
+            finally:
+                await voters.close()
+        return True
+
+    assert asyncio.run(is_answered()) == caller.startswith("node")
 
 
 @pytest.mark.parametrize("line", [b"x" * 5000, b"[" * 4000 + b"\n", b"[]\n", b"\xff\n"])
