@@ -43,8 +43,9 @@ enum farm_limit {
 	FARM_SYN_BYTES = 102,	 // of a frame: two tags, IPv6, and TCP with Linux's options. A longer SYN is not kept
 	FARM_NOTES = 65536,	 // places in which it is noted where a SYN is kept
 	FARM_ALARM_BYTES = 4096, // of the ring that alarms wait in
-	FARM_CONNECTIONS = 16384, // of fenced groups that other nodes serve
-	FARM_SESSIONS = 65536,	  // of buckets in transition that are remembered: see struct farm_session_ends
+	FARM_CONNECTIONS = 16384,  // of fenced groups that other nodes serve
+	FARM_FENCED_CGROUPS = 512, // see struct farm_fenced
+	FARM_SESSIONS = 65536,	   // of buckets in transition that are remembered: see struct farm_session_ends
 	FARM_SESSION_S =
 	    180, // seconds after its last datagram in which a session counts; WireGuard's keys live as long
 };
@@ -277,6 +278,11 @@ struct farm_connection {
 
 struct farm_connections {
 	struct farm_connection slots[FARM_CONNECTIONS];
+};
+
+// The control groups, by id, whose processes may send nothing without a lease. The first 0 ends the list.
+struct farm_fenced {
+	__u64 cgroups[FARM_FENCED_CGROUPS];
 };
 
 // What the filter does with a SYN in a bucket of ours if nobody listens on its port any more. Bits.

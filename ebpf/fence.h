@@ -5,6 +5,9 @@
 // What a fenced group sends leaves this server only while the lease runs and the client's bucket is ours. So the kernel
 // fences a server whose daemons are frozen, without switching it off. That also keeps back the FIN and RST of the old
 // server. So the new one, which saw every segment, remembers the old one's connections, and wakes their clients.
+//
+// An application also answers at its server's own address, and opens connections itself. These packets are known by
+// their socket's control group, and leave only while the lease runs.
 #ifndef FARM_FENCE_H
 #define FARM_FENCE_H
 
@@ -15,6 +18,7 @@
 enum fence_constant {
 	CONNECTIONS_MASK = FARM_CONNECTIONS - 1,
 	CONNECTION_PROBES = 4,
+	CGROUP_LEVELS = 16,
 };
 
 // The ends of a connection as one number: exact for IPv4, a hash for IPv6.
@@ -103,6 +107,32 @@ static __always_inline int may_leave(const struct farm_table *t, const struct pa
 	return !lease_over() && bucket_state(rule->group, bucket_of(t, p, rule->affinity)) & (FARM_OWN | FARM_HELD);
 }
 
+// Not inline: the verifier then walks this loop once, and not once for each level.
+__noinline int farm_is_fenced_cgroup(__u64 id)
+{
+	for (int i = 0; i < FARM_FENCED_CGROUPS; i++) {
+		__u64 fenced = *(volatile __u64 *)&farm_fenced.cgroups[i];
+
+		if (!fenced || fenced == id)
+			return fenced == id;
+	}
+	return 0;
+}
+
+// Whether the packet's socket belongs to a fenced control group, or to one below it.
+static __always_inline int is_of_fenced_application(struct __sk_buff *skb)
+{
+	for (int level = 1; level <= CGROUP_LEVELS; level++) {
+		__u64 id = bpf_skb_ancestor_cgroup_id(skb, level);
+
+		if (!id)
+			return 0;
+		if (farm_is_fenced_cgroup(id))
+			return 1;
+	}
+	return 0;
+}
+
 // Attached where packets leave an interface.
 SEC("tc")
 int farm_fence(struct __sk_buff *skb)
@@ -116,6 +146,8 @@ int farm_fence(struct __sk_buff *skb)
 	__be16 type;
 	void *at;
 
+	if (farm_fenced.cgroups[0] && lease_over() && is_of_fenced_application(skb))
+		return TC_ACT_SHOT;
 	if (!t->fenced)
 		return TC_ACT_UNSPEC;
 	at = after_ethernet((void *)(long)skb->data, end, &type);

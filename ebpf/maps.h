@@ -36,6 +36,9 @@ struct farm_notes farm_notes SEC(".data.farm_notes");
 // Whom to wake after a takeover. Written by the filter, read by the daemon.
 struct farm_connections farm_connections SEC(".data.farm_connections");
 
+// The applications of modules with data. Written by the daemon.
+struct farm_fenced farm_fenced SEC(".data.farm_fenced");
+
 // Whether somebody listens behind our buckets. Written by the engine and, as to who has listened, by the filter.
 struct farm_guard farm_guard SEC(".data.farm_guard");
 

@@ -221,6 +221,16 @@ class ModuleConfig:
         return self.pair is not None or self.mode is ModuleMode.LIGHT
 
     @property
+    def units(self) -> tuple[str, ...]:
+        """Its services, and those that its scripts start: packages of SafeKit name these in checks only."""
+        watched = (
+            check.target
+            for check in self.checks
+            if check.kind is CheckKind.SERVICE and check.family == "proc" and check.phase is CheckPhase.RUNNING
+        )
+        return tuple(dict.fromkeys((*self.services, *watched)))
+
+    @property
     def has_group(self) -> bool:
         """Whether nodes agree on who has it: on who serves its clients, or on where a job runs that must run once."""
         return bool(self.rules) or self.mode is ModuleMode.LIGHT

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -153,6 +153,10 @@ class Filter:
     def take_connections(self, rules: RuleBook) -> list[ClientConnection]:
         """Those that other nodes had with services of these rules, of fenced groups; they are forgotten here."""
         return fence.take_connections(self._loaded.maps["farm_connections"], rules)
+
+    def fence_applications(self, cgroups: Collection[int]) -> None:
+        """See `fence.name_applications`."""
+        fence.name_applications(self._loaded.maps["farm_fenced"], cgroups)
 
     def mac_of(self, node: NodeId) -> bytes | None:
         """Where `node` is on the first interface; None unless the farm is a directed one, or if it is not known."""

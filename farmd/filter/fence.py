@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
 
-Also on nodes that have no such group now: the program then lets everything pass after one load.
+Also on nodes that have no such group now: the program then lets everything pass after two loads.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Collection
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.filter._libbpf import lib
@@ -31,6 +32,14 @@ def take_away(ifindex: int) -> None:
     """Detach the fence. No error if there is none, or no such interface."""
     lib.farm_log_start()
     lib.farm_fence_detach(ifindex)
+
+
+def name_applications(table: Map, cgroups: Collection[int]) -> None:
+    """Without a lease nothing leaves from these control groups, by id, nor from those below them. Replaces the last."""
+    room = int(lib.FARM_FENCED_CGROUPS)
+    ids = sorted(cgroups)[:room]
+    with table.memory() as memory:
+        struct.pack_into(f"={room}Q", memory, 0, *ids, *[0] * (room - len(ids)))
 
 
 def take_connections(table: Map, rules: RuleBook) -> list[ClientConnection]:

@@ -128,10 +128,14 @@ class Server:
     def power_cut(self) -> None:
         """Take its power away: every process ends at once, and what was not flushed to the disk is lost."""
         pid = self._running()
-        with scoped(os.open(f"/proc/{pid}/root", os.O_RDONLY)) as root:
-            fcntl.ioctl(root, _EXT4_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
+        self.lose_disk()
         os.kill(pid, signal.SIGKILL)
         self._wait("it is off", lambda: self.pid() is None, seconds=20)
+
+    def lose_disk(self) -> None:
+        """Its disk answers with errors until its next boot, and what was not flushed is lost. Its processes go on."""
+        with scoped(os.open(f"/proc/{self._running()}/root", os.O_RDONLY)) as root:
+            fcntl.ioctl(root, _EXT4_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
 
     # -- in it ----------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, TimedOut, reason
-from farmd.config.module import CheckKind, CheckPhase, ModuleConfig, ModuleMode
+from farmd.config.module import ModuleConfig, ModuleMode
 from farmd.host import datafolders, systemd
 from farmd.modules.machine import RUNNING, ScriptCall, Transition
 from farmd.modules.scripts import ScriptRunner
@@ -71,13 +71,7 @@ class ApplicationRunner:
             for unit, its in settings.items():
                 await systemd.override(unit, its)
             return
-        # Packages of SafeKit start services by scripts, and name them in checks.
-        watched = [
-            check.target
-            for check in self._config.checks
-            if check.kind is CheckKind.SERVICE and check.family == "proc" and check.phase is CheckPhase.RUNNING
-        ]
-        for unit in dict.fromkeys((*self._config.services, *watched)):
+        for unit in self._config.units:
             # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
             # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
             its = {"Restart": "no", **settings.get(unit, {})}

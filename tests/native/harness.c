@@ -256,6 +256,13 @@ long bpf_clone_redirect(struct __sk_buff *skb, __u32 ifindex, __u64 flags)
 	return running.replay->refused ? -1 : 0;
 }
 
+// Only the fence asks, which tests/packet/test_fence.py tries with real sockets.
+__u64 bpf_skb_ancestor_cgroup_id(struct __sk_buff *skb, int level)
+{
+	require(skb && level > 0, "the root group is nobody's");
+	return 0;
+}
+
 __s64 bpf_csum_diff(__be32 *from, __u32 from_bytes, __be32 *to, __u32 to_bytes, __u32 seed)
 {
 	__u64 sum = seed;

@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -13,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
+from farmd.host.cgroups import ControlGroup
 from farmd.host.waking import wake
 from farmd.model.rules import ClientConnection, RuleBook
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, Rig
@@ -70,6 +74,37 @@ def test_nothing_of_a_fenced_group_leaves_a_node_that_may_not_serve(rig: Rig, wh
         rig.state("own")
         client.settimeout(20)
         assert hears(client, b"late"), "TCP sends again what the fence kept back"
+
+
+@pytest.mark.parametrize("below", ["", "/container"])
+def test_without_a_lease_an_application_sends_nothing_from_any_address(rig: Rig, below: str) -> None:
+    group, other = ControlGroup(f"fence-{os.getpid()}"), ControlGroup(f"fence-{os.getpid()}-other")
+    inner = ControlGroup(group.path.name + below)
+
+    def is_heard(sender: ControlGroup) -> bool:
+        send = f"import socket; socket.socket(type=socket.SOCK_DGRAM).sendto(b'mine', ('{CLIENT4}', 9999))"
+        rig.run(subprocess.run, sender.command([sys.executable, "-S", "-c", send]), check=True)
+        return hears(client, b"mine")
+
+    with rig.client.run(socket.socket, type=socket.SOCK_DGRAM) as client:
+        client.bind((CLIENT4, 9999))
+        client.settimeout(1)
+        try:
+            inner.make()
+            other.make()
+            rig.filter.fence_applications([1 << 40, group.path.stat().st_ino])
+            assert is_heard(inner)
+
+            rig.hold_lease(-1)
+            assert not is_heard(inner)
+            assert is_heard(other)
+
+            rig.filter.fence_applications([])
+            assert is_heard(inner)
+        finally:
+            rig.filter.fence_applications([])
+            group.remove()
+            other.remove()
 
 
 def test_options_of_ip_do_not_hide_an_answer(rig: Rig) -> None:
