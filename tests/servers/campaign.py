@@ -86,10 +86,33 @@ def _secondary(lab: Lab, node: str) -> None:
     get_power(lab, other(node))
 
 
-def _both(lab: Lab, node: str) -> None:
-    """Both lose their power, and get it back."""
+def _both(lab: Lab, node: str) -> int:
+    """Both lose their power, and get it back. The pause counts from then."""
     lose_power(lab, node, other(node))
-    get_power(lab, node, other(node))
+    for each in database.PAIR:
+        lab.link_up(each, 0)
+    on_ns = time.monotonic_ns()
+    for each in database.PAIR:
+        lab.server(each).power_on()
+    for each in database.PAIR:
+        lab.server(each).wait_up()
+    return on_ns
+
+
+def _disk(lab: Lab, node: str) -> None:
+    """The primary's only disk dies, and its server goes on. Later somebody switches it off and on."""
+    lab.server(node).lose_disk()
+    database.wait_state(lab, other(node), "ALONE (Ready)")
+    lose_power(lab, node)
+    get_power(lab, node)
+
+
+def _other_disk(lab: Lab, node: str) -> None:
+    """The same on the secondary."""
+    lab.server(other(node)).lose_disk()
+    database.wait_state(lab, node, "ALONE (Ready)")
+    lose_power(lab, other(node))
+    get_power(lab, other(node))
 
 
 def _cable(lab: Lab, node: str) -> None:
@@ -160,6 +183,22 @@ def _frozen(lab: Lab, node: str) -> None:
     must(lab, node, "systemctl", "kill", "--signal=CONT", *_DAEMONS)
 
 
+def _frozen_reads(lab: Lab, node: str) -> None:
+    """The same, while clients ask what needs no disk: at the VIP, and at the server's own address."""
+    time.sleep(2)  # A database that has just started is fenced at the VIP only.
+    own = str(lab.plan.host(node).addresses[0].ip)
+    asks = [(str(VIP), "SELECT 1"), (str(VIP), "SELECT txid_current()"), (own, "SELECT 1")]
+    with contextlib.ExitStack() as clients:
+        answered = [clients.enter_context(database.asking_on(lab, address, text)) for address, text in asks]
+        must(lab, node, "systemctl", "kill", "--signal=STOP", *_DAEMONS)
+        database.wait_state(lab, other(node), "ALONE (Ready)")
+        before = [count() for count in answered]
+        time.sleep(2)
+        after = [count() for count in answered]
+    must(lab, node, "systemctl", "kill", "--signal=CONT", *_DAEMONS)
+    assert after == before, f"the old database answered beside the new one: {asks}, {before}, {after}"
+
+
 def _engine_alone(lab: Lab, node: str) -> None:
     """Its farmd and its mirror hang, as on a server that swaps. Its engine, which is locked in memory, goes on."""
     must(lab, node, "systemctl", "kill", "--signal=STOP", "farmd", "farm-mirror@db")
@@ -225,6 +264,7 @@ def _drill(lab: Lab, node: str) -> None:
     """It goes to the other node and back, and a person reads how long clients had to wait."""
     said = must(lab, node, "farmctl", "module", "drill", "db", "--yes")
     assert "clients waited" in said, said
+    sys.stderr.write(said)
 
 
 def _trial(lab: Lab, node: str) -> None:
@@ -235,7 +275,7 @@ def _trial(lab: Lab, node: str) -> None:
     assert "farmd-trial" not in left, left
 
 
-HARMS: dict[str, Callable[[Lab, str], None]] = {
+HARMS: dict[str, Callable[[Lab, str], int | None]] = {
     "power": _power,
     "waiting": _waiting,
     "secondary": _secondary,
@@ -247,7 +287,10 @@ HARMS: dict[str, Callable[[Lab, str], None]] = {
     "vote": _vote,
     "full": _full,
     "full-here": _full_here,
+    "disk": _disk,
+    "other-disk": _other_disk,
     "frozen": _frozen,
+    "frozen-reads": _frozen_reads,
     "engine-alone": _engine_alone,
     "killed": _killed,
     "hung": _hung,
@@ -261,18 +304,24 @@ HARMS: dict[str, Callable[[Lab, str], None]] = {
     "drill": _drill,
     "trial": _trial,
 }
-_MOVES = {"power", "waiting", "cable", "deaf", "mute", "vote", "full-here", "frozen", "headless", "stopped", "swap"}
+"""By name. A harm may return from when on the pause counts (CLOCK_MONOTONIC, nanoseconds)."""
+_MOVES = {"power", "waiting", "cable", "deaf", "mute", "vote", "full-here", "disk", "frozen", "frozen-reads"}
+_MOVES |= {"headless", "stopped", "swap"}
 """After these the other node is primary."""
-_FAILOVERS = ("power", "power", "power", "cable", "deaf", "mute", "frozen", "swap")
+_FAILOVERS = ("power", "power", "cable", "deaf", "mute", "frozen")
 """Those of them that take seconds, so that a thousand take one or two hours. Power cuts are chosen most often."""
 
 
 class Campaign:
     """Turns on one pair of servers."""
 
-    def __init__(self, lab: Lab, folder: Path) -> None:
-        """`folder` gets the ledger of the running turns."""
-        self._lab, self._folder = lab, folder
+    def __init__(self, lab: Lab, folder: Path, *, hurries: bool = False) -> None:
+        """`folder` gets the ledger of the running turns.
+
+        `hurries`: the next harm comes as soon as both copies are in sync. The farm keeps a server that fails often out
+        for up to a minute, so that server must then come in and take over at once.
+        """
+        self._lab, self._folder, self._hurries = lab, folder, hurries
 
     def turns(self, kinds: Sequence[str]) -> list[Turn]:
         """Do one harm after the other. AssertionError if a commit is lost."""
@@ -283,11 +332,15 @@ class Campaign:
         """Do harm, and wait until everything is as it should be."""
         lab, node = self._lab, database.primary(self._lab)
         before, began_ns, at_ns = commits.count(), time.monotonic_ns(), time.time_ns()
-        HARMS[kind](lab, node)
+        counts_from_ns = HARMS[kind](lab, node) or began_ns
         now = other(node) if kind in _MOVES else database.primary(lab)
-        in_order(lab, now)
+        if self._hurries:
+            database.wait_state(lab, now, "PRIM (Ready)")
+            database.wait_state(lab, other(now), "SECOND")
+        else:
+            in_order(lab, now)
         database.goes_on(lab, commits)
-        from_ns, until_ns = commits.pause_ns(began_ns)
+        from_ns, until_ns = commits.pause_ns(counts_from_ns)
         steps = self._steps(now, at_ns, at_ns + until_ns - began_ns)
         turn = Turn(kind, node, now, round((until_ns - from_ns) / 1e9, 3), commits.count() - before, steps)
         sys.stderr.write(f"{kind} on {node}: {turn.pause_s:.3f} s without a commit, {turn.commits} commits\n")
@@ -321,24 +374,25 @@ def _report(turns: list[Turn]) -> None:
     sys.stdout.write(f"{len(turns)} turns, {moved} failovers, {commits} acknowledged commits, 0 lost\n")
 
 
-def rounds(lab: Lab, chosen: Sequence[str], minutes: float) -> Iterator[list[Turn]]:
+def rounds(lab: Lab, chosen: Sequence[str], minutes: float, *, hurries: bool) -> Iterator[list[Turn]]:
     """Do these harms, or those for which the time is enough; yields some turns whose commits are all there."""
     end_s = time.monotonic() + 60 * minutes
     with tempfile.TemporaryDirectory() as folder:
         for at in range(0, len(chosen), _ROUND):
             if time.monotonic() < end_s:
-                yield Campaign(lab, Path(folder)).turns(chosen[at : at + _ROUND])
+                yield Campaign(lab, Path(folder), hurries=hurries).turns(chosen[at : at + _ROUND])
 
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests.servers.campaign", description=__doc__.partition("\n")[0])
     parser.add_argument("--turns", type=int, default=30)
-    parser.add_argument("--failovers", type=int, help="so many turns, each of which moves the database")
+    parser.add_argument("--failovers", type=int, help="so many failures of the primary, one right after the other")
     parser.add_argument("--jobs", type=int, default=1, help="share the turns among so many clusters")
     parser.add_argument("--minutes", type=float, default=24 * 60, help="begin no further turns then")
     parser.add_argument("--kind", choices=HARMS, action="append", help="only this one; several, or one more often")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--delivery", default="", help="directed, as where a switch does not flood")
+    parser.add_argument("--pgbench", action="store_true", help="pgbench works beside the clients, as fast as it can")
     parser.add_argument("--steps", action="store_true", help="show what happened when")
     parser.add_argument("--out", type=Path, help="gets each turn as a line of JSON")
     return parser.parse_args()
@@ -348,10 +402,13 @@ def _one_cluster(chosen: list[str], arguments: argparse.Namespace) -> tuple[list
     """Build the servers, do the turns, remove the servers. Returns the good turns, and whether all were good."""
     lab = Lab(LabPlan(lab_name(), len(database.NODES), servers=True, clients=1, packages=database.PACKAGES))
     turns: list[Turn] = []
+    load = contextlib.ExitStack()
     try:
         lab.up()
         database.protect(lab, newest_package(), delivery=arguments.delivery)
-        for done in rounds(lab, chosen, arguments.minutes):
+        if arguments.pgbench:
+            load.enter_context(database.under_pgbench(lab))
+        for done in rounds(lab, chosen, arguments.minutes, hurries=bool(arguments.failovers)):
             turns += done
             if arguments.out:
                 with arguments.out.open("a") as out:
@@ -365,6 +422,7 @@ def _one_cluster(chosen: list[str], arguments: argparse.Namespace) -> tuple[list
         _ask_the_nodes(lab)
         return turns, False
     finally:
+        load.close()
         lab.down()
     return turns, True
 
@@ -377,7 +435,7 @@ def main() -> int:
     chosen = random.Random(arguments.seed).choices(kinds, k=arguments.failovers or arguments.turns)
     with ProcessPoolExecutor(arguments.jobs) as pool:
         jobs = [pool.submit(_one_cluster, chosen[job :: arguments.jobs], arguments) for job in range(arguments.jobs)]
-    results = [job.result() for job in jobs]
+        results = [job.result() for job in jobs]
     _report([turn for turns, _ in results for turn in turns])
     return 0 if all(is_good for _, is_good in results) else 1
 

@@ -5,12 +5,16 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
+from typing import IO
 
 from farmd.base.errors import FarmError
 from farmd.lab import netns
@@ -210,6 +214,40 @@ def committing_clients(lab: Lab, folder: Path) -> Iterator[Commits]:
     lost = [commit for commit in commits.seen() if (commit.client, commit.row) not in there]
     assert lost == []
     assert commits.two_servers() == []
+
+
+@contextlib.contextmanager
+def _client(lab: Lab, script: str, out: IO[bytes] | int) -> Iterator[None]:
+    """A script of bash on the client's host, until the block ends."""
+    inside = netns.enter(lab.plan.host("client1").namespace, ["bash", "-c", script])
+    process = subprocess.Popen(inside, stdout=out, stderr=subprocess.DEVNULL, start_new_session=True)
+    try:
+        yield
+    finally:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+@contextlib.contextmanager
+def asking_on(lab: Lab, address: str, text: str) -> Iterator[Callable[[], int]]:
+    """One connection that asks again and again, with asynchronous commits. Yields what counts its answers."""
+    script = f"psql -h {address} -U postgres -Atq <<< 'SET synchronous_commit = off; {text} \\watch 0.02'"
+    with tempfile.NamedTemporaryFile() as out, _client(lab, script, out):
+
+        def count() -> int:
+            return len(Path(out.name).read_text().split())
+
+        Farm(lab).wait(f"{address} answers", lambda: count() > 3)
+        yield count
+
+
+@contextlib.contextmanager
+def under_pgbench(lab: Lab) -> Iterator[None]:
+    """pgbench with four clients, which begins anew whenever it has lost its connections."""
+    pgbench = f"pgbench -h {VIP} -U postgres"
+    assert lab.exec("client1", [*pgbench.split(), "--initialize", "--scale=4"]).returncode == 0
+    with _client(lab, f"while :; do {pgbench} --no-vacuum --client=4 --time=3600; sleep .2; done", subprocess.DEVNULL):
+        yield
 
 
 def goes_on(lab: Lab, commits: Commits, rows: int = 50) -> None:
