@@ -118,16 +118,28 @@ static int set_times(struct setting *setting)
 	return 0;
 }
 
+// chown(-1, -1) arrives as a request that names nothing. It still clears set-user-ID and moves the time of change. The
+// kernel lets every user send it, so it counts only for root and the file's owner.
+static bool is_chown(struct setting *setting)
+{
+	uint32_t valid = setting->in->valid, caller = setting->worker->in->uid;
+
+	if (valid)
+		return valid & (FATTR_UID | FATTR_GID);
+	return !caller || (!inode_stat(setting->fd, &setting->st) && setting->st.st_uid == caller);
+}
+
 static int set_all(struct setting *setting)
 {
 	uint32_t valid = setting->in->valid;
+	bool chowns = is_chown(setting);
 	int error = 0;
 
 	// chown() clears the set-user-ID and set-group-ID bits by itself. But the data path calls it as root, and for
 	// root the kernel may keep a bit that it would clear for the real caller.
-	if (valid & FATTR_KILL_SUIDGID || (valid & (FATTR_UID | FATTR_GID) && setting->worker->in->uid))
+	if (valid & FATTR_KILL_SUIDGID || (chowns && setting->worker->in->uid))
 		drop_privileges(setting->worker, setting->inode);
-	if (valid & (FATTR_UID | FATTR_GID))
+	if (chowns)
 		error = set_owner(setting);
 	if (!error && valid & FATTR_MODE)
 		error = set_mode(setting);

@@ -239,6 +239,20 @@ def test_no_operation_beside_excluded_names_loses_the_peer() -> None:
         assert differences(pair.backing, pair.copy, skip=lambda path: excludes(patterns, path)) == []
 
 
+@pytest.mark.parametrize(("caller", "mode"), [(1000, 0o755), (1001, 0o4755)])
+def test_a_chown_that_names_nobody_clears_set_user_id_for_the_owner_only(pair: Pair, caller: int, mode: int) -> None:
+    path = pair.mount / f"program-{caller}"
+    path.touch()
+    os.chown(path, 1000, 1000)
+    path.chmod(0o4755)
+    subprocess.run(
+        ["setpriv", f"--reuid={caller}", f"--regid={caller}", "--clear-groups", "chown", ":", path], check=True
+    )
+    pair.settle()
+
+    assert [(top / path.name).stat().st_mode & 0o7777 for top in (pair.mount, pair.copy)] == [mode, mode]
+
+
 def test_writing_as_somebody_else_clears_the_set_user_id_bits(pair: Pair) -> None:
     path = pair.mount / "program"
     path.write_bytes(b"x" * 10)

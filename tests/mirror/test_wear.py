@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import random
 import shutil
 import subprocess
 import tempfile
@@ -12,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.nodes import TwoNodes, begin, equal
-from tests.mirror.regress import run_regression_tests
 from tests.mirror.servers import found
+from tests.mirror.suites import build_fsx, build_pjdfstest, run_pjdfstest, run_regression_tests
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(1200)]
 
@@ -52,6 +53,30 @@ def test_both_copies_are_equal_after_the_file_stressors_of_stress_ng() -> None:
         options = ["--verify", "--hdd-bytes", "16m", "--iomix-bytes", "16m", "--fallocate-bytes", "16m"]
         run(program, *each, *options, "--timeout", f"{SECONDS}s", "--temp-path", nodes.one.data)
         (nodes.one.data / "last").write_text("after all of it")
+        equal(nodes)
+
+
+def test_fsx_reads_what_it_wrote_mapped_cut_and_punched(tmp_path: Path) -> None:
+    fsx = build_fsx(tmp_path)
+    with TwoNodes("wfx") as nodes:
+        begin(nodes)
+        for seed in random.sample(range(1, 1 << 30), 4):
+            run(fsx, "-N", "6000", "-S", str(seed), "-c", "50", nodes.one.data / f"seed-{seed}")
+        equal(nodes)
+
+
+def test_pjdfstest_finds_no_difference_to_a_bare_directory(tmp_path: Path) -> None:
+    """A few of its checks expect what Linux no longer does."""
+    scripts = build_pjdfstest(tmp_path)
+    with TwoNodes("wpj") as nodes, tempfile.TemporaryDirectory(dir="/var/tmp") as bare:
+        begin(nodes)
+        Path(bare).chmod(0o755)
+        checks = 0
+        for script in scripts:
+            passed = run_pjdfstest(script, nodes.one.data)
+            assert all(passed) or passed == run_pjdfstest(script, Path(bare)), script
+            checks += sum(passed)
+        assert checks > 1900
         equal(nodes)
 
 
