@@ -23,14 +23,14 @@ from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.arbiters import Arbiter
 from farmd.mirror.node.calls import NodeCalls
 from farmd.mirror.node.child import ChildProcess
-from farmd.mirror.node.disk import RecordFile
+from farmd.mirror.node.disk import RECORDS, RecordFile
 from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.shell import Shell
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.protocol.arbiter import Claim, Occasion, Register
-from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, ReadRegister, Say
+from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, Say
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
 from farmd.mirror.protocol.generation import Generation
@@ -283,6 +283,20 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
             await primary._ask_arbiter(claim)
 
     asyncio.run(run())
+
+
+def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
+    async def check() -> None:
+        shell = _shell(tmp_path)
+        (tmp_path / RECORDS).mkdir()
+        shell.journal.clear()
+        assert shell.journal.recover(is_new=False)
+        dead = SimpleNamespace(do=AsyncMock(side_effect=KernelError("the data path", "it has ended", "Wait")))
+        shell.primary._child, shell.primary._mounted = cast(ChildProcess, dead), True
+        await shell._carry_out(MarkEverything())
+        assert not shell.journal.recover(is_new=False)
+
+    asyncio.run(check())
 
 
 def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:

@@ -196,7 +196,7 @@ class PrimarySide:
         """
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
         if self._uncovered:
-            self._peer.barred = "programs are looked for that work in the bare copy"
+            self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
             await self.mark_everything()  # If that fails, it is tried again.
             for path in sorted(self._uncovered):
                 self._post(CopyTouched(path))
@@ -267,6 +267,8 @@ class PrimarySide:
     async def mark_everything(self) -> None:
         """Let the activity log say "everything": the next resync must compare all of both copies."""
         if self._mounted:
+            # Else: 1. the data path dies before its journal says so; 2. the record names a base that no log covers.
+            self._journal.begin_repair()
             await self._data_path().do("log", everything=True)
             self._journal.end_repair()
         else:
