@@ -250,7 +250,7 @@ static void watch_peer(struct mirror *fs)
 	if (silent_ns(fs->first ? fs->first : fs->syncs, fs->heard_ns, now) > limit)
 		peer_lost(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
-		peer_lost(fs, ETIMEDOUT, full ? full : "the peer's disk did not go on in time");
+		peer_lost(fs, ETIMEDOUT, full ? full : "the peer's disk has written nothing for too long");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");
 	fs->stats.stalls += is_news;

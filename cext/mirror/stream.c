@@ -273,7 +273,7 @@ static bool reachable(struct mirror *fs, struct inode *inode)
 {
 	stream_bind(fs, inode);
 	if (fs->state == MIRROR_PAIRED && !is_known(fs, inode) && handle_has_names(&fs->parts, &inode->handle))
-		peer_lost(fs, EBADSLT, "a changed file is known by no name: compare all");
+		peer_lost(fs, EBADSLT, "a file has changed whose name is not known");
 	return fs->state == MIRROR_PAIRED && is_known(fs, inode);
 }
 

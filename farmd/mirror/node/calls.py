@@ -68,7 +68,7 @@ class NodeCalls:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
             self._shell.peer.say({"shell": "takes-over"})
-            self._shell.peer.drop("it is gone, as the farm knows")
+            self._shell.peer.drop("the farm has lost its server")
             return {"text": _DONE[verb]}
         if verb in _QUESTIONS:
             self._shell.peer.say({"shell": _QUESTIONS[verb]})
@@ -148,7 +148,7 @@ _DONE = {
     "demote": "this node is no longer primary",
     "swap": "this node has handed over",
     "stop": "this node is stopped",
-    "resync": "ordered",
+    "resync": "both copies will be compared, and the peer gets what differs",
     "peer-gone": "the peer counts as lost now",
     "ask": "the peer is asked to hand over",
     "ask-if-idle": "the peer is asked to hand over if no program uses the files",

@@ -133,7 +133,9 @@ class SecondarySide:
         Raises Refused if this copy does not follow a primary, or something else changes it.
         """
         if self._child is None or self._child is not self._with_stream or self._outcomes:
-            raise Refused("this copy", "it does not only follow its primary now", "Wait until both are in sync")
+            raise Refused(
+                "this copy", "it is not in sync with a primary, or is being compared", "Wait until both are in sync"
+            )
         await self._child.do("hold", ms=ms)
 
     def let_go(self) -> None:

@@ -57,7 +57,7 @@ _S = 1_000_000_000
 _RETRY_S = 1.0
 _GIVES_WAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
-_FAILED_BEFORE = "it failed to write what it had taken"
+_FAILED_BEFORE = "it accepted writes, and reported an error later"
 _log = logging.getLogger(__name__)
 
 

@@ -110,7 +110,7 @@ async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
     finally:
         line.close()
         listening.cancel()
-    cause = f"more changes in {_HOLD_S:g} s than can be copied in that time"
+    cause = f"the primary writes so much that the last changes cannot be cloned within {_HOLD_S:g} s"
     raise Refused("this copy", cause, "Choose a calmer hour, or use XFS or Btrfs, where a clone shares blocks")
 
 

@@ -16,7 +16,7 @@ class AckMode(StrEnum):
     STRICT = "strict"
     """A write returns when the peer has applied it and all before it; an fsync when both disks have the data."""
     BARRIER = "barrier"
-    """A write returns when it is queued for the peer; an fsync when both disks have the data."""
+    """A write returns when it is queued for the peer; a rename when the peer has it; an fsync when both disks do."""
     ASYNC = "async"
     """Nothing waits, unless the peer is too far behind. A failover may lose what the peer had not received."""
 

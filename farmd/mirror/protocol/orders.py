@@ -8,7 +8,7 @@ from enum import IntEnum
 
 
 class Accept(IntEnum):
-    """Which loss the administrator accepts with a promotion. Each value includes the lower values."""
+    """Which loss the administrator accepts with a promotion. INCONSISTENT includes STALE."""
 
     NOTHING = 0
     FIRST = 1

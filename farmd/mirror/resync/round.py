@@ -123,7 +123,7 @@ class RoundSender:
         """The target lacks the file that it should have at `path`."""
         if self._suspended:
             shown = path.decode(errors="backslashreplace")
-            cause = "the target does not have it as the log says"
+            cause = "by the log the peer has this file already, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
         self.left.paths.add(path)
 
