@@ -223,8 +223,17 @@ class FarmConfig(ClusterConfig):
     @property
     def fenced(self) -> frozenset[int]:
         """The groups of modules with data: only the node that has the group may answer its clients."""
-        mirrors = {module.name for module in self.modules if module.pair is not None}
-        return frozenset(group.index for group in self.groups if group.name in mirrors)
+        return frozenset(self.copies)
+
+    @property
+    def copies(self) -> dict[int, frozenset[NodeId]]:
+        """By group of a module with data, the two nodes that have them."""
+        pairs = {module.name: module.pair.nodes for module in self.modules if module.pair is not None}
+        return {
+            group.index: frozenset(member.id for member in self.members if member.name in pairs[group.name])
+            for group in self.groups
+            if group.name in pairs
+        }
 
     @property
     def host_vips(self) -> tuple[Address, ...]:

@@ -15,7 +15,7 @@ from farmd.model.nodes import MemberState, NodeId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.world import MS, SECOND, Farm, World
 
-N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
+N0, N1, N2, N3 = map(NodeId, range(4))
 
 
 @pytest.mark.parametrize("asked", [0, 1, 2])
@@ -67,6 +67,31 @@ def test_a_database_that_another_node_takes_answers_here_no_more() -> None:
     wait(world, SECOND)
     assert status(world, 1).planes[0].claims == 0
     assert status(world, 2).planes[0].own == ALL_BUCKETS
+
+
+@pytest.mark.parametrize(("held", "is_stopped"), [(N2, False), (N2, True), (N3, False)])
+def test_a_node_that_failed_often_comes_in_at_once_only_for_a_database_that_needs_it(
+    held: NodeId, is_stopped: bool
+) -> None:
+    """Nodes 1 and 2 have its data, and node 1 serves it until it dies."""
+    world = formed(Farm(5, fenced=True))
+    for node in world.hosts:
+        world.request(N1, SetWeight(node, 100 * (node == N1), None))
+        wait(world, SECOND)
+    for _ in range(3):
+        wait(world, 2 * SECOND)
+        assert held in status(world, 0).view.members
+        world.network.cut |= {(held, node) for node in world.hosts}
+        wait(world, 2 * SECOND)
+        world.network.cut.clear()
+    world.hinder(held, 0, is_stopped)
+    wait(world, 400 * MS)
+    assert held not in status(world, 0).view.members
+    world.power_off(N1)
+    wait(world, 800 * MS)
+    members = status(world, 0).view.members
+    assert N1 not in members
+    assert (held in members) == (held == N2 and not is_stopped)
 
 
 def test_what_a_drained_node_had_is_marked_when_it_leaves_and_another_one_has_older_connections() -> None:

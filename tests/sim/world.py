@@ -172,6 +172,7 @@ class World:
             weights=(table,) * len(file.groups),
             timing=file.timing,
             fenced=frozenset(range(len(file.groups))) if self.farm.fenced else frozenset(),
+            copies={0: frozenset({NodeId(1), NodeId(2)})} if self.farm.fenced else {},
             profile=self.farm.profile,
         )
 

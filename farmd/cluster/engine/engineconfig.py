@@ -59,6 +59,7 @@ class EngineConfig:
             groups=tuple(group.name for group in config.groups),
             placement=placement(config, hash_key),
             fenced=config.fenced,
+            copies=config.copies,
             names={member.id: member.name for member in config.members},
         )
         places = {member.id: tuple(map(str, member.addresses)) for member in config.members}
@@ -83,6 +84,7 @@ class EngineConfig:
             "groups": settings.groups,
             "placement": [astuple(one) for one in settings.placement],
             "fenced": sorted(settings.fenced),
+            "copies": [[group, *sorted(nodes)] for group, nodes in settings.copies.items()],
             "rules": [[str(rule.vip), *astuple(rule)[:2], *astuple(rule)[3:]] for rule in self.rules],
             "members": [[node, settings.name(node), *places] for node, places in self.endpoints.addresses.items()],
             "port": self.endpoints.port,
@@ -108,6 +110,7 @@ class EngineConfig:
             groups=tuple(data["groups"]),
             placement=tuple(Placed(*one) for one in data["placement"]),
             fenced=frozenset(data.get("fenced", ())),
+            copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data.get("copies", ())},
             names={NodeId(node): name for node, name, *_ in data["members"]},
         )
         places = {NodeId(node): tuple(places) for node, _, *places in data["members"]}

@@ -11,11 +11,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from farmd.cluster.protocol.asking import Wishes
-from farmd.cluster.protocol.fitness import Hindered, hindered
+from farmd.cluster.protocol.fitness import Hindered, hindered, told
 from farmd.cluster.protocol.messages import PreVoteReply
 from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS
 from farmd.cluster.protocol.state import State
 from farmd.model.buckets import NO_OWNERS
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, ConfigId, View
 
@@ -235,7 +236,8 @@ def _joiners(
 ) -> frozenset[NodeId]:
     """Nodes to let in: steadily heard for their hold-down, or at once if nobody serves.
 
-    Also at once who serves beside us, if its disk has our roll: it could not adopt the view before.
+    Two more come in at once. One serves beside us, and its disk has our roll: it could not adopt the view before. The
+    other one has the copy of a database that no member serves.
     """
     settings = state.configs[config_id]
     serving = bool(stay)
@@ -255,11 +257,24 @@ def _joiners(
             continue
         # Two that serve alone serve everything twice: the sooner they share, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside
-        if not serving or both_alone or now_ns - peer.steady_ns >= state.hold_down.needed_ns(now_ns, node):
+        has_waited = now_ns - peer.steady_ns >= state.hold_down.needed_ns(now_ns, node)
+        if not serving or both_alone or has_waited or _is_needed(state, node, stay):
             ripe.add(node)
     if not serving and not _all_there(state, now_ns, ripe):
         return frozenset()
     return frozenset(ripe)
+
+
+def _is_needed(state: State, node: NodeId, stay: frozenset[NodeId]) -> bool:
+    """`node` would run a database that none of `stay` has. Its hold-down would keep that dark for up to a minute."""
+    view, in_force = state.view, state.configs.get(state.view.config_id)
+    said = told(state.peers[node].last)[0]
+    return in_force is not None and any(
+        node in nodes
+        and not any(view.weights[group][member] for member in stay)
+        and (group >= len(said) or said[group] <= Hindrance.RECOVERING)
+        for group, nodes in in_force.copies.items()
+    )
 
 
 def _all_there(state: State, now_ns: int, ripe: set[NodeId]) -> bool:

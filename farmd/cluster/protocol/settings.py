@@ -57,6 +57,8 @@ class Settings:
     """Which clients share a bucket."""
     fenced: frozenset[int] = frozenset()
     """Groups of databases: when another node takes them, this one must not answer their clients any more."""
+    copies: Mapping[int, frozenset[NodeId]] = field(default_factory=dict)
+    """By group of a database, the two nodes that have its data."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     """For the text of events; a node without a name is called by its number."""
 
