@@ -34,6 +34,7 @@ from farmd.mirror.datapath.image import make as make_image
 from farmd.mirror.datapath.removal import delete
 from farmd.model.answers import ProblemData
 
+_REGISTER_S = 1.0
 _ORDER_S = 45.0
 """More than a node gives its own work (`farmd.mirror.node.calls`)."""
 _STATUS_S = 1.0
@@ -245,6 +246,10 @@ class Mirrors(Part):
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise error_of(error.code, error.subject, cause, step, error.accept) from error
         return {"accepted": True, **answer["data"]}
+
+    async def is_replaced(self, name: str) -> bool:
+        """Whether its register says that the other server has taken over. Raises FarmError without an answer."""
+        return bool((await self._process(name).ask("is-replaced", within_s=_REGISTER_S))["data"])
 
     # ---- one mirror ----
 

@@ -149,6 +149,7 @@ class ModuleHost(Part):
                     keeper, self._mirrors.folder(name), self._daemon.launcher, self._teller(name)
                 )
                 tell = self._teller(name)
+                self._shares.is_replaced[name] = partial(self._mirrors.is_replaced, name)
                 yield name, MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
 
     def farm_changed(self) -> None:

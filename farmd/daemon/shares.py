@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -71,6 +71,8 @@ class ModuleShares:
         """`note_others` is told whether another node serves the clients of a module that runs on all."""
         self._config, self._note_others = config, note_others
         self._engine = engine
+        self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
+        """By module of mode `mirror`: asks its register whether the other node has taken over. Raises FarmError."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
         self._wishes: dict[str, _Wish] = {}
@@ -102,7 +104,7 @@ class ModuleShares:
 
     async def _bring(self, group: int, wish: _Wish, report: EngineReport) -> None:
         if wish.module.has_one_owner:
-            if wish.module.pair is not None:
+            if wish.module.pair is not None and await self._may_ask(group, wish, report):
                 await own_group(self._engine, self._config, report, group, wish.serves)
             return
         self._note_others(wish.module.name, others_serve(self._config, report, group))
@@ -111,6 +113,20 @@ class ModuleShares:
             await self._engine.ask("hinder", group=group, there=not wish.serves, ordered=wish.is_ordered)
         if report.view is not None:
             await self._weigh(group, wish, report, report.view.weights[group][me])
+
+    async def _may_ask(self, group: int, wish: _Wish, report: EngineReport) -> bool:
+        """A primary takes clients only if its data still count.
+
+        Else: 1. it is cut off, and the other node takes over; 2. it is back in the view before its mirror has heard of
+        that, takes the clients back, and answers them with old data.
+        """
+        view, name = report.view, wish.module.name
+        if view is None or not wish.serves or not owner_weights(self._config, report, group, serves=True):
+            return True
+        try:
+            return not await self.is_replaced[name]() and self._wishes[name].serves
+        except FarmError:  # A database must be able to restart while its store is away.
+            return not any(view.weights[group][member] for member in view.members - {self._config.me.id})
 
     async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
         """Lower this node's weight while its application warms up, or to 0 where nobody shall have its clients.

@@ -285,6 +285,21 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     asyncio.run(run())
 
 
+@pytest.mark.parametrize(("epoch", "holder", "is_replaced"), [(1, 2, True), (1, 1, False), (0, 2, False)])
+def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
+    tmp_path: Path, epoch: int, holder: int, is_replaced: bool
+) -> None:
+    async def check() -> None:
+        shell = _shell(tmp_path)
+        register = Register(Generation(epoch, 7), NodeId(holder))
+        shell.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+        shell.peer.control = connection = _Connection()
+        assert await NodeCalls(shell).answer("is-replaced", {}) == {"data": is_replaced}
+        assert bool(connection.lost) == is_replaced
+
+    asyncio.run(check())
+
+
 def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
     async def check() -> None:
         shell = _shell(tmp_path)

@@ -6,10 +6,15 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
+import pytest
+
+from farmd.base.errors import FarmError
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.module import AllFail, ModuleConfig
+from farmd.config.module import AllFail, ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.shares import ModuleShares
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.hindrance import Hindrance
@@ -19,6 +24,8 @@ from tests.unit import farms
 ME, GROUP = farms.NODES[0], 1
 SLOW = ModuleConfig("heavy", Path(), slow_start_s=0.4)
 REFUSES = ModuleConfig("heavy", Path(), when_all_fail=AllFail.REFUSE)
+DATABASE = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv/db",)))
+AWAY = FarmError("the store", "it does not answer", "Wait")
 
 
 class Weights:
@@ -156,3 +163,24 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
 
     asyncio.run(work())
     assert set(asked) == {0, GROUP}
+
+
+@pytest.mark.parametrize(
+    ("register", "other_has_them", "takes"),
+    [(False, True, True), (True, True, False), (True, False, False), (AWAY, True, False), (AWAY, False, True)],
+)
+def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
+    tmp_path: Path, register: bool | FarmError, other_has_them: bool, takes: bool
+) -> None:
+    async def work() -> list[int]:
+        view, asked = farms.view(), AsyncMock()
+        table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
+        report = farms.report(replace(view, weights=(view.weights[0], table)))
+        engine = cast(EngineSupervisor, SimpleNamespace(ask=asked))
+        shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
+        shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
+        shares.want(DATABASE, True, "", is_ordered=False)
+        await shares._bring(GROUP, shares._wishes["heavy"], report)
+        return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
+
+    assert asyncio.run(work()) == [ME] * takes

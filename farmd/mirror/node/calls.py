@@ -31,18 +31,29 @@ class NodeCalls:
         shell.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        """Answer `status`, carry out an `order` with its verb and body, or `hold` a secondary's copy for `ms`.
+        """Answer `status` or `is-replaced`, carry out an `order` (`verb`, `body`), or `hold` a secondary's copy (`ms`).
 
         Raises FarmError.
         """
         if what == "status":
             return {"data": await node_status(self._shell)}
+        if what == "is-replaced":
+            return {"data": await self._is_replaced()}
         if what == "order":
             return {"data": await self._carry_out(arguments["verb"], arguments["body"])}
         if what == "hold":
             await self._shell.secondary.hold(int(arguments["ms"]))
             return {}
         raise FarmError("the mirror's node", f"it does not know {what!r}", "Restart the mirror on this node")
+
+    async def _is_replaced(self) -> bool:
+        """Whether the register says that the peer has taken over. Then this node hangs up, and so steps down."""
+        shell = self._shell
+        register = await shell.arbiter.read()
+        is_newer = register.generation.epoch > shell.core.record.generation.epoch
+        if is_replaced := is_newer and register.holder != shell.config.node:
+            shell.peer.drop("it has taken over, says the arbiter")
+        return is_replaced
 
     def _hear_question(self, question: Message) -> None:
         self._tasks.start(self._hand_over(force=question["shell"] == "asks"))
