@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import NamedTuple, NewType
@@ -96,6 +96,11 @@ class Roll:
         """With `more` behind the lists that it has."""
         kept = tuple(voters for voters in self.lists if voters not in more)
         return Roll(ballot, (*kept, *dict.fromkeys(more)), self.settled)
+
+    def covering(self, ballot: Ballot, others: Iterable[Roll]) -> Roll:
+        """With the lists of `others` before its own, so that disks with one of these can take it."""
+        more = (voters for roll in others for voters in roll.lists if voters not in self.lists)
+        return Roll(ballot, (*dict.fromkeys(more), *self.lists), self.settled)
 
     def ended(self, ballot: Ballot) -> Roll:
         """Only the newest list is left. A lease must have been granted under this roll."""

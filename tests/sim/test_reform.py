@@ -6,12 +6,14 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 from functools import cache
+from typing import Any
 
 import pytest
 
 from farmd.cluster.protocol.commands import EventType
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.requests import Drain
+from farmd.cluster.protocol.requests import Drain, Leave
+from farmd.config.farmconfig import TIMINGS
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId, Roll, roll_of_one
@@ -365,3 +367,29 @@ def test_the_last_of_three_goes_on_by_order_and_the_others_come_back() -> None:
     world.power_off(last)
     wait(world)
     assert world.served() == 1, "three decide again"
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Node 2 is removed and added again. One disk gets the roll without it only when nobody wants that any more."""
+    rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+    gone, stay, with_all = NodeId(2), frozenset(map(NodeId, (0, 1))), world.file
+    slow, written = rng.choice(sorted(stay)), world.written
+    world.request(gone, Leave(True), is_lasting=True)
+    wait(world, SECOND)
+    seen, until_ns = len(world.events), world.now_ns + 4 * SECOND
+
+    def late(host: Any, *rest: Any) -> None:
+        world.at(max(until_ns if host.id == slow else 0, world.now_ns), written, host, *rest)
+
+    monkeypatch.setattr(world, "written", late)
+    for file in (replace(with_all, id=ConfigId(2), nodes=stay, voters=stay), replace(with_all, id=ConfigId(3))):
+        world.file = file
+        for node in stay:
+            world.give(node, world.settings(node))
+        wait(world, rng.randrange(300, 2000) * MS)
+    world.give(gone, world.settings(gone))
+    world.boot(gone)
+    wait(world, 10 * SECOND)
+    assert [event.text for _, node, event in world.events[seen:] if node in stay and event.type == "lease.lost"] == []
+    assert world.whole()
