@@ -44,7 +44,7 @@ class OldConnections:
                 self._lost = None
                 return
         is_member = self._config.me.id in report.view.members
-        if report.view.epoch > epoch + is_member:  # There was a view without this node, which it may not have seen.
+        if not is_member or report.view.epoch > epoch + 1:  # It may not have seen the view that left it out.
             self._lost = None
             self._end(*self._had)
         elif is_member and report.started and report.deadline_ns > report.at_ns:

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a node that has lost its lease ends the connections that it had."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from farmd.daemon.oldconnections import OldConnections
+from tests.unit import farms
+
+
+@pytest.mark.parametrize(
+    ("views_later", "is_member", "ends"),
+    [(0, True, False), (1, True, False), (2, True, True), (1, False, True), (0, False, True)],
+)
+def test_they_end_if_there_was_a_view_without_this_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, views_later: int, is_member: bool, ends: bool
+) -> None:
+    """A node that clients cannot reach adopts the view without it first, and loses its lease in that view."""
+    monkeypatch.setattr("farmd.host.sockets.connections", lambda _: [])
+    monkeypatch.setattr("farmd.host.conntrack.passed_on", lambda _: [])
+    monkeypatch.setattr(OldConnections, "_end", end := Mock())
+    config, view = farms.config(tmp_path), farms.view()
+    view = view if is_member else replace(view, members=view.members - {config.me.id})
+    old = OldConnections(config)
+    old.begin(view.epoch - views_later)
+    old.look(farms.report(view))
+    assert end.called == ends
