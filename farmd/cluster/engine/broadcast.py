@@ -50,7 +50,8 @@ class Thefts:
         """Who is robbed: has needed it for longer than one pause or start can explain, and is heard all the same."""
         return tuple(
             f"frames for {name(peer.node)} go to another host, which sends from its MAC address, or says that it has "
-            "its address. Find out which port of the switch that host is at"
+            "its address. Find out which port of the switch that host is at. If instead a cable has just failed "
+            "several times, this warning ends within ten seconds"
             for peer in peers
             for began_ns, last_ns in (self._seen_ns.get(peer.node, (now_ns, now_ns)),)
             if now_ns - last_ns < _BREAK_NS < now_ns - max(began_ns, peer.since_ns) - _LONG_NS

@@ -60,7 +60,7 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
     if poll is not None:
         voted, not_before_ns = _gone(state, now_ns, members - left, poll)
         gone |= voted
-    stay = _fit(state, members - gone - wishes.leaving)
+    stay = _fit(state, now_ns, members - gone - wishes.leaving)
     calm = not any(_quiet(state, now_ns, node) for node in stay)
     forced = bool(gone) or not state.started
     if not calm and not forced:
@@ -136,9 +136,9 @@ def _lacks(state: State, node: NodeId, config_id: ConfigId) -> bool:
     return not state.has(node, config_id)
 
 
-def _fit(state: State, members: frozenset[NodeId]) -> frozenset[NodeId]:
+def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[NodeId]:
     """Without those that clients cannot reach; if they can reach nobody, leaving anybody out would gain nothing."""
-    unfit = state.unfit_nodes()
+    unfit = state.unfit_nodes() if now_ns >= state.patient_until_ns else frozenset()
     return members - unfit or members if unfit else members
 
 
@@ -173,10 +173,13 @@ def next_suspicion_ns(state: State) -> int:
 
 
 def _suspect_ns(state: State, node: NodeId) -> int:
+    """From when on this voter would give `node` up."""
+    return NEVER_NS if state.peers[node].left else max(_silent_ns(state, node), state.patient_until_ns)
+
+
+def _silent_ns(state: State, node: NodeId) -> int:
     """Half a heartbeat before our promise to it is over; or when it has long had no lease though we do support it."""
     peer = state.peers[node]
-    if peer.left:
-        return NEVER_NS
     until_ns = max(state.promises.until(node), state.adopted_ns + state.promise_ns)
     if peer.supported_ballot == NO_BALLOT and peer.mutual_ns != NEVER_NS:
         return until_ns + 2 * state.heartbeat_ns  # It began anew, and is promised nothing before (`voting.support`).

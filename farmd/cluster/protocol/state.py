@@ -105,6 +105,8 @@ class State:
     reserved: Ballot = NO_BALLOT
     """The highest ballot that this voter agreed to or adopted."""
     top_counter: int = 0
+    patient_until_ns: int = NEVER_NS
+    """Until then this voter gives no member up: it has only just got its majority back."""
 
     # Serving.
     planes: tuple[Planes, ...] = field(init=False)

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The farm's switch hangs or reboots, and its ports come back one after the other."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from farmd.config.farmconfig import TIMINGS
+from farmd.model.nodes import NodeId
+from tests.sim.calm import formed, status, wait
+from tests.sim.world import MS, SECOND, Farm, World
+
+NODES = [NodeId(number) for number in range(3)]
+
+
+def switch_off(world: World, rng: random.Random, off_ms: int, back_ms: dict[NodeId, int], *, carrier: bool) -> None:
+    """All ports are down for `off_ms`, and each for its `back_ms` longer. Nodes notice a carrier within 100 ms."""
+    down = set(NODES)
+
+    def port(node: NodeId, is_up: bool) -> None:
+        down.discard(node) if is_up else down.add(node)
+        world.network.cut = {(one, other) for one in NODES for other in NODES if down & {one, other}}
+        if carrier:
+            world.at(world.now_ns + rng.randrange(100 * MS), world.service, node, is_up)
+
+    for node in NODES:
+        port(node, False)
+    for node, later_ms in back_ms.items():
+        world.at(world.now_ns + (off_ms + later_ms) * MS, port, node, True)
+
+
+@pytest.mark.parametrize("carrier", [False, True])
+@pytest.mark.parametrize(("off_ms", "gap_ms"), [(450, 0), (800, 10), (800, 150), (4000, 2000)])
+def test_no_node_is_given_up(carrier: bool, off_ms: int, gap_ms: int) -> None:
+    for seed in range(4):
+        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+        order = rng.sample(NODES, 3)
+        switch_off(world, rng, off_ms, {node: at * gap_ms for at, node in enumerate(order)}, carrier=carrier)
+        for _ in range((off_ms + 2 * gap_ms + 2000) // 100):
+            wait(world, 100 * MS)
+            assert all(status(world, node).view.members == set(NODES) for node in NODES), seed
+        assert world.whole()
+
+
+def test_a_node_whose_port_stays_down_is_given_up_after_three_seconds() -> None:
+    world = formed(Farm(3, timing=TIMINGS["default"]))
+    switch_off(world, random.Random(0), 20_000, dict.fromkeys(NODES[:2], 0), carrier=True)
+    wait(world, 23 * SECOND + 600 * MS)
+    assert status(world, 0).view.members == set(NODES[:2])
+    assert world.served() == 1
