@@ -66,17 +66,23 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
 
 
 def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
-    """Refused if other files shall be replicated, by another port, or a node gets another number: a mirror keeps these.
+    """Refused if other files shall be replicated, by another port, or between other nodes: a mirror keeps these.
 
-    New files would not be on the second server, and the two would not find each other after a restart of one.
+    New files would not be on the second server. A new node would lose what it has in these directories, and nobody
+    would have been asked.
     """
-    if old and new and (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
-        step = f"Run `farmctl module remove {module}`, then add it again with the new settings: its files stay"
+    if not (old and new):
+        return
+    step = f"Run `farmctl module remove {module}`, then add it again with the new settings: its files stay"
+    if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
         raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change while it is there", step)
-    places = {name: place for place, name in enumerate(old.nodes)} if old else {}
-    if new and any(places.get(name, place) != place for place, name in enumerate(new.nodes)):
+    if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
+        return
+    if set(old.nodes) == set(new.nodes):
         cause = f"{' and '.join(new.nodes)} are in another order, and their copies are numbered by it"
-        raise Refused(f"module {module}", cause, f"Write each in its place of before: {', '.join(places)}")
+        raise Refused(f"module {module}", cause, f"Write each in its place of before: {', '.join(old.nodes)}")
+    cause = "its nodes cannot change while it is there: a new one would lose what it has in these directories"
+    raise Refused(f"module {module}", cause, f"{step}. For a server that is lost there is `farmctl replace`")
 
 
 def _directories(pair: PairConfig) -> tuple[Directory, ...]:

@@ -170,15 +170,13 @@ def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
     ("old", "new", "cause"),
     [
         ('"node1", "node2"', '"node2", "node1"', "in another order"),
-        ('"node1", "node2"', '"node2", "node3"', "in another order"),
-        ('"node1", "node2"', '"node1", "node3"', ""),
+        ('"node1", "node2"', '"node2", "node3"', "nodes cannot change"),
+        ('"node1", "node2"', '"node3", "node2"', "nodes cannot change"),
+        ('"node1", "node2"', '"node1", "node3"', "nodes cannot change"),
         ("mode =", "mirror_port = 7805\nmode =", "mirror_port"),
     ],
 )
 def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str) -> None:
     """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
-    if not cause:
-        check_change(farm(PAIR), farm(PAIR.replace(old, new)))
-        return
     with pytest.raises(Refused, match=cause):
         check_change(farm(PAIR), farm(PAIR.replace(old, new)))
