@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -214,8 +214,8 @@ def remove(
     client, then = session.client(), ""
     try:
         if client.compare_configuration(module=module).data["difference"]:  # Else farmd does not know these files.
+            then = without_farmd(client.module(module).data, _my_copy(client, module))
             _stop(session, client, module, config)
-            then = without_farmd(client.module(module).data)
         with modulestore.undone_if_refused(config, module):
             kept = modulestore.remove(config, module)
             put_in_force(
@@ -226,12 +226,36 @@ def remove(
         raise
 
 
-def without_farmd(module: ModuleData) -> str:
-    """What a removed module's data need next, as the end of a text; "" if it goes on by itself, or has none."""
-    if module["mode"] != "mirror" or not module["services"]:
+def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
+    return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
+
+
+def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
+    """What a removed module's data need next, as the end of a text; "" if it goes on by itself, or has none.
+
+    `copy` is the status of its mirror here. Raises Refused if the other server may have newer data, and does not
+    answer: after the removal nothing would know which copy counts.
+    """
+    if module["mode"] != "mirror":
+        return ""
+    name, has_data = module["name"], copy.get("generation", "0") != "0"
+    if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
+        step = f"Start it. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
+        raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
+    if not module["services"]:
         return ""
     start = f"systemctl start {' '.join(module['services'])}"
-    return f".\nIt is stopped on both servers. To go on without farmd, run this on one of them: {start}"
+    return f".\nIt is stopped on both servers. To go on without farmd, run this on {_newest(copy)}: {start}"
+
+
+def _newest(copy: Mapping[str, Any]) -> str:
+    """Which of a mirror's two servers has all data."""
+    if copy.get("in_sync") or "peer" not in copy or copy["generation"] == (copy["peer"]["generation"] or "0") == "0":
+        return "one of them"
+    mine, theirs = (int((one["generation"] or "0").partition("-")[0]) for one in (copy, copy["peer"]))
+    if copy["role"] == "primary" or (copy["uptodate"] and (mine > theirs or not copy["peer"]["uptodate"])):
+        return "this one, as only this one has all data"
+    return "one of them" if copy["uptodate"] and mine == theirs else "the other one, as only that has all data"
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:

@@ -48,8 +48,34 @@ def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
         refuse_other_edits(session, tmp_path / "farm.toml", "db")
 
 
-def test_who_removes_a_database_reads_that_it_is_stopped_and_how_it_goes_on() -> None:
-    module: Any = {"mode": "mirror", "services": ["postgresql@15-main"]}
-    assert without_farmd(module).endswith("run this on one of them: systemctl start postgresql@15-main")
-    module["mode"] = "farm"
-    assert without_farmd(module) == ""
+DATABASE: Any = {"name": "db", "mode": "mirror", "services": ["postgresql@15-main"]}
+
+
+def copy(role: str, mine: str, theirs: str | None, *, in_sync: bool = False) -> dict[str, Any]:
+    """A mirror's status with both generations; `theirs` None: the peer does not answer."""
+    peer = {"connected": theirs is not None, "generation": theirs, "uptodate": theirs is not None}
+    return {"role": role, "generation": mine, "uptodate": role != "target", "in_sync": in_sync, "peer": peer}
+
+
+@pytest.mark.parametrize(
+    ("status", "where"),
+    [
+        (copy("secondary", "7-a", "7-a", in_sync=True), "one of them"),
+        (copy("waiting", "7-a", "7-a"), "one of them"),
+        (copy("waiting", "0", None), "one of them"),
+        (copy("primary", "8-b", None), "this one"),
+        (copy("waiting", "10-b", "9-a"), "this one"),
+        (copy("waiting", "9-a", "10-b"), "the other one"),
+        (copy("target", "7-a", "7-a"), "the other one"),
+    ],
+)
+def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
+    said = without_farmd(DATABASE, status)
+    assert f"run this on {where}" in said
+    assert said.endswith(": systemctl start postgresql@15-main")
+    assert without_farmd(DATABASE | {"mode": "farm"}, {}) == ""
+
+
+def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
+    with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
+        without_farmd(DATABASE, copy("waiting", "7-a", None))
