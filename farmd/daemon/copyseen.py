@@ -69,7 +69,9 @@ def _way_out(status: Mapping[str, Any]) -> str:
     """What a person can order if nothing else makes this copy serve again."""
     if status["split"]:
         return f"Run `farmctl mirror resync {status['name']} --give-up` on the server whose changes shall be lost"
-    if not status["half_synced"]:
+    if status.get("barred"):
+        return "Mend that on this server. Then the other one brings this copy up to date"
+    if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
     can_go_back = status.get("can_go_back", "--accept stale" in status.get("why", ""))  # An agent of 7040b35e.
     accept, loss = ("stale", "") if can_go_back else ("inconsistent", ", though its files are of two times")

@@ -310,10 +310,10 @@ class Mirrors(Part):
             self.on_news[name]()
 
     def _named(self, name: str, text: str) -> str:
-        """Mirrors number their nodes; people know names."""
+        """A mirror's core numbers its nodes and does not know its own name; people know names."""
         for number, node in enumerate(self.nodes.get(name, ()), start=1):
             text = text.replace(f"node {number}", node)
-        return text
+        return text.replace(" NAME`", f" {name}`")
 
     def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
         """The other node, if the problem is only that it is gone."""

@@ -348,9 +348,8 @@ class ModuleHost(Part):
             data["trial"] = trial.last
         pair, name = self._pairs.get(keeper.config.name), keeper.config.name
         if data["trouble"] and pair is not None and pair.is_standby():
-            data["way_out"] = (
-                f"Mend that on {pair.peer}, where its files are; then run `farmctl module start {name}` here"
-            )
+            where = f"on this server; only replicated settings on {pair.peer}, where they can be written"
+            data["way_out"] = f"Mend that {where}. Then run `farmctl module start {name}` here"
         return data
 
     def _keeper(self, name: str) -> ModuleKeeper:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from starlette.requests import Request
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.knock import refusal
 from farmd.base.phrases import in_bytes
 from farmd.config import modulestore
@@ -47,6 +47,10 @@ class OtherData:
 
 async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
     """For this server. Raises what `catalogue.plan` does, and Refused if the new mirror could not start."""
+    others = [node.name for node in config.nodes if node != config.me]
+    if wanted.other and wanted.other not in others:
+        step = f"Name one of {', '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
+        raise BadRequest(f"--with {wanted.other}", "that is no other server of this cluster", step)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)

@@ -280,3 +280,10 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
         assert await allowed(module) == [True, True, stops_there]
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])
+def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
+    obstacle = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").obstacle
+    assert obstacle is not None
+    assert "Start the other server" not in obstacle.way_out

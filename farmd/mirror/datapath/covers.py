@@ -192,5 +192,6 @@ def _notice(config: MirrorConfig, folder: Path) -> str:
         "that is:\n\n"
         f"    farmctl mirror status {config.name}\n\n"
         f"This server's copy can be read, not written, below {folder / COPY}.\n"
-        f"`farmctl mirror promote {config.name}` makes this server the primary.\n"
+        f"`farmctl mirror promote {config.name}` makes this server the primary. If the mirror belongs to a module, see "
+        f"`farmctl module show {config.name}` instead.\n"
     )

@@ -40,6 +40,7 @@ async def node_status(shell: Shell) -> dict[str, Any]:
         "role": status.phase.value,
         "in_sync": in_sync,
         "why": shell.peer.barred or status.why + _snapshot(shell, status.phase),
+        "barred": bool(shell.peer.barred),
         "trouble": shell.trouble or shell.peer.trouble,
         "generation": str(status.record.generation),
         "uptodate": status.record.uptodate,
