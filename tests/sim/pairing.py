@@ -4,6 +4,8 @@
 `tests.sim.mirror` has the two copies, their disks, network and register. Here the takeover machines give the orders,
 beside a view with leases and an application that takes its time. It fails with `Violation` when something acknowledged
 is lost or two nodes serve, and with `Stuck` when all is well again and nobody serves by itself.
+
+View and lease are modelled by hand here. `tests.sim.world` proves the real ones.
 """
 
 from __future__ import annotations
@@ -68,6 +70,8 @@ class Side:
     steady_ns: int = 0
     """Since when the voters hear it without a gap."""
     is_member: bool = True
+    owns: bool = False
+    """The last view that it heard of gives it the module's clients. A node that is cut off hears of no later one."""
     waits: bool = False
     """Its mirror has not answered the last order."""
     runs: bool = False
@@ -81,6 +85,11 @@ class Side:
     def __post_init__(self) -> None:
         self.restart()
 
+    @property
+    def is_heard(self) -> bool:
+        """The voters hear it, and it hears them."""
+        return self.host.core is not None and not self.cut_off
+
     def restart(self) -> None:
         """A new farmd knows nothing of before."""
         self.machine = TakeoverMachine("the other", peer_is_default=self.peer_is_default)
@@ -93,8 +102,6 @@ class PairHistory(History):
         super().__init__(seed * 5)  # Not with the operator as the arbiter.
         default = seed % 3  # 2: there is none.
         self.sides = [Side(host, peer_is_default=default == 1 - number) for number, host in enumerate(self.hosts)]
-        self.owner: Side | None = None
-        """Who has the module's clients, as the view says."""
 
     def step(self) -> None:
         """One small thing more."""
@@ -110,12 +117,18 @@ class PairHistory(History):
             self._look(side, now_ns)
         elif self.random.random() < 0.1:
             self._application_step(side)
+        if all(self.serves(each) for each in self.sides):
+            raise Violation("both nodes serve")
+
+    def other(self, side: Side) -> Side:
+        return self.sides[side is self.sides[0]]
 
     # ---- the farm ----
 
     def _hear(self, side: Side, now_ns: int) -> None:
         """A voter that hears a node renews its lease; the view drops it when the lease must be over."""
-        if side.host.core is not None and not side.cut_off:
+        if side.is_heard:
+            side.owns = side.owns and side.is_member  # Only now does it learn that a view has dropped it.
             if now_ns - side.heard_ns > LEASE_NS:
                 side.steady_ns = now_ns
             side.heard_ns = now_ns
@@ -123,15 +136,25 @@ class PairHistory(History):
                 side.is_member = True
         elif side.is_member and now_ns - side.heard_ns > 1.1 * LEASE_NS:
             side.is_member = False
-            if self.owner is side:
-                self.owner = None
+
+    def _take_clients(self, side: Side) -> None:
+        """A new view gives them to `side`. It starts when the other node has let go, or has been dropped."""
+        theirs = self.other(side)
+        if theirs.is_heard:
+            theirs.owns = False
+        if not (theirs.owns and theirs.is_member):
+            side.owns = True
 
     def has_lease(self, side: Side) -> bool:
         return side.is_member and self.world.now_ns - side.heard_ns <= LEASE_NS
 
+    def lets_in(self, side: Side) -> bool:
+        """The kernel here accepts the module's clients."""
+        return side.owns and self.has_lease(side)
+
     def serves(self, side: Side) -> bool:
-        """Clients reach the application here, and it can write."""
-        return self.owner is side and self.has_lease(side) and side.runs and side.host.serves
+        """Clients reach the application here, and it has its files."""
+        return self.lets_in(side) and side.runs and side.host.serves
 
     # ---- the module ----
 
@@ -167,7 +190,7 @@ class PairHistory(History):
         core = side.host.core
         assert core is not None
         status, record = core.status(), core.record
-        theirs = next(each for each in self.sides if each is not side)
+        theirs = self.other(side)
         role = _ROLES.get(status.phase, CopyRole.AWAY)
         hello = self._hello_of(side)
         is_whole = record.generation != BLANK and record.uptodate and not status.split_brain
@@ -192,8 +215,8 @@ class PairHistory(History):
             side.runs = False
         elif side.host.serves and not side.runs:
             side.runs, side.began = True, side.tenure
-        if side.runs and side.host.serves and self.has_lease(side):
-            self.owner = side
+        if side.runs and side.host.serves and side.is_heard and self.has_lease(side):
+            self._take_clients(side)
 
     def _note_files(self, side: Side) -> None:
         if side.host.serves and not side.had_files:
@@ -255,7 +278,7 @@ class PairHistory(History):
     def lose_primary(self) -> None:
         """The primary is gone for good, as far as this lasts: the other node serves by itself, after a reboot, too."""
         lost = next(side for side in self.sides if self.serves(side))
-        other = next(side for side in self.sides if side is not lost)
+        other = self.other(lost)
         other.wanted = True
         self.world.busy = True
         self.world.crash(lost.host, power=True)
@@ -263,6 +286,15 @@ class PairHistory(History):
         self.world.crash(other.host, power=True)
         self.world.power_on(other.host)
         self.run(lambda: self.serves(other), "the last primary does not serve again without the other node")
+
+    def cut_primary_off(self) -> None:
+        """The primary runs on and hears nobody, until the other node serves."""
+        lost = next(side for side in self.sides if self.serves(side))
+        self.world.busy = self.world.cut = lost.cut_off = True
+        lost.host.arbiter = False
+        for each in self.hosts:
+            self.world.break_off(each.me)
+        self.run(lambda: self.serves(self.other(lost)), "the secondary does not take over")
 
     def cut_all_cables(self) -> None:
         """Until nobody is primary. The register has granted the last claim, and nobody has heard that."""
@@ -280,10 +312,7 @@ class PairHistory(History):
         assert claim.new == world.register.generation
 
     def _all_well(self) -> bool:
-        serving = [side for side in self.sides if self.serves(side)]
-        if len(serving) > 1:
-            raise Violation("both nodes serve")
-        return len(serving) == 1 and self.roles() is not None
+        return any(self.serves(side) for side in self.sides) and self.roles() is not None
 
 
 def fate(seed: int) -> str:

@@ -10,6 +10,7 @@ import pytest
 from farmd.modules import takeover
 from farmd.modules.takeover import AllowApplication, PairCommand, PairSeen, TakeoverMachine
 from tests.sim.arrows import drawn, gone
+from tests.sim.mirror.ledger import Violation
 from tests.sim.pairing import PairHistory, fate, quicker
 from tests.sim.patching import Patch, patched
 
@@ -34,6 +35,7 @@ LACKS: dict[Lack, list[Patch]] = {
     Lack.LONELY: [(takeover, "BOOT_PATIENCE_S", 1e9)],
     Lack.NEEDED: [(TakeoverMachine, "_is_needed", lambda *_: False)],
 }
+LEASE_IGNORED: list[Patch] = [(PairHistory, "lets_in", lambda _, side: side.owns)]
 
 
 def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> None:
@@ -52,6 +54,24 @@ def test_it_serves_again_by_itself_after_all_cables_were_out() -> None:
             history.form()
             history.cut_all_cables()
             history.settle()
+
+
+def _cut_primaries_off() -> None:
+    for seed in range(10):
+        history = PairHistory(seed)
+        history.form()
+        history.cut_primary_off()
+        history.settle()
+
+
+def test_a_primary_that_is_cut_off_does_not_serve_beside_the_next_one() -> None:
+    with quicker():
+        _cut_primaries_off()
+
+
+def test_both_nodes_serve_if_a_kernel_ignores_its_lease() -> None:
+    with quicker(), patched(LEASE_IGNORED), pytest.raises(Violation, match="both nodes serve"):
+        _cut_primaries_off()
 
 
 @pytest.mark.parametrize("lack", LACKS)
