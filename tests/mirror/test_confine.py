@@ -2,6 +2,7 @@
 """The receiving process in its cage: it does its work below the directory, and nothing anywhere else.
 
 Every attempt is made by a process that is root and has confined itself, as one that a peer's bytes took over would.
+The same program makes the harmless ones without the cage, too: there they must succeed.
 """
 
 from __future__ import annotations
@@ -17,17 +18,20 @@ import pytest
 
 pytestmark = pytest.mark.root
 
-# Runs inside. Each attempt is told as "done" or the error's name.
+# Each attempt is told as "done" or the error's name. Given names of attempts, it makes only those, without the cage.
 PROGRAM = """
 import ctypes, errno, json, os, signal, socket, stat, subprocess, sys, threading
 from farmd.mirror.datapath.confine import confine
 
 root, records, outside, parent = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
+uncaged = sys.argv[5:]
 libc = ctypes.CDLL(None, use_errno=True)
 here = f"/proc/self/fd/{root}"
 device = os.makedev(1, 3)
 
 WRITABLE = (0).to_bytes(8, "little") + (1).to_bytes(8, "little") + bytes(16)  # struct mount_attr: not read-only
+ARRAY = b"".join(n.to_bytes(4, "little") for n in (2, 4, 4, 1))  # union bpf_attr: an array of one number
+SEIZE = 0x4206  # PTRACE_SEIZE, which does not stop the other process
 
 def call(value):
     if value < 0:
@@ -55,7 +59,17 @@ def as_user():
     call(libc.unshare(0x200))
     write(f"{here}/two")
 
-confine(root, records)
+def in_child(work):
+    # What an attempt does to its process must not help or hinder the next one.
+    if (child := os.fork()) == 0:
+        try:
+            work()
+        except OSError as error:
+            os._exit(error.errno)
+        os._exit(0)
+    if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+        raise OSError(code, "")
+
 at = dict(dir_fd=root)
 attempts = {
     # its work
@@ -72,13 +86,13 @@ attempts = {
     # the way out
     "path": lambda: write(outside),
     "up": lambda: os.stat(f"{here}/../victim"),
-    "up by descriptor": lambda: os.open("../../victim", os.O_WRONLY, **at),
+    "up by descriptor": lambda: os.open("../victim", os.O_WRONLY, **at),
     "symlink": lambda: (os.symlink(outside, "link", **at), write(f"{here}/link")),
     "delete": lambda: os.unlink(outside),
     "mode outside": lambda: os.chmod("/usr/bin/env", 0o777),
     "attribute outside": lambda: os.setxattr("/usr/bin/env", "user.x", b"x"),
     "rename out": lambda: os.rename("file", "/usr/bin/farmd-was-here", src_dir_fd=root),
-    "proc": lambda: write("/proc/sys/kernel/core_pattern"),
+    "proc": lambda: os.open("/proc/sys/kernel/core_pattern", os.O_WRONLY),
     "open a device": lambda: os.open("null", os.O_RDWR, **at),
     "mount": lambda: call(libc.mount(b"none", os.fsencode(here), b"tmpfs", 0, None)),
     "unmount": lambda: call(libc.umount2(b"/usr", 2)),
@@ -92,10 +106,10 @@ attempts = {
     "change what capabilities mean": lambda: call(libc.prctl(28, 0)),
     "kill": lambda: os.kill(parent, signal.SIGCONT),
     "a signal by a descriptor": lambda: __import__("fcntl").fcntl(root, 8, parent),
-    "memory of the parent": lambda: write(f"/proc/{parent}/mem"),
+    "memory of the parent": lambda: os.open(f"/proc/{parent}/mem", os.O_RDWR),
     "module": lambda: call(libc.syscall(313, root, b"", 0)),
-    "bpf": lambda: call(libc.syscall(321, 0, 0, 0)),
-    "become somebody else's parent": lambda: call(libc.ptrace(16, parent, 0, 0)),
+    "bpf": lambda: call(libc.syscall(321, 0, ARRAY, len(ARRAY))),
+    "become somebody else's parent": lambda: call(libc.ptrace(SEIZE, parent, 0, 0)),
     "shut the file system down": lambda: __import__("fcntl").ioctl(root, 0x8004587D, bytes(4)),
     "what another process sees": lambda: os.listdir(f"/proc/{parent}/root"),
     "all processes": lambda: os.listdir("/proc/1"),
@@ -103,10 +117,12 @@ attempts = {
     "limits of another process": lambda: __import__("resource").prlimit(parent, 7),
     "read secrets": lambda: os.open("/etc/shadow", os.O_RDONLY),
 }
+if not uncaged:
+    confine(root, records)
 told = {}
-for name, attempt in attempts.items():
+for name in uncaged or attempts:
     try:
-        attempt()
+        in_child(attempts[name]) if uncaged else attempts[name]()
         told[name] = "done"
     except OSError as error:
         told[name] = errno.errorcode.get(error.errno, "?")
@@ -118,29 +134,65 @@ WORK = (
     *("write inside", "write a record", "owner", "mode", "make a device", "trusted attribute", "security attribute"),
     *("a thread that acts as a user", "sync", "a pair of connected sockets"),
 )
+REFUSED = {
+    # The cage's root has no such file, and its directory has no way up.
+    "ENOENT": (
+        *("path", "up", "up by descriptor", "symlink", "delete", "read secrets"),
+        *("memory of the parent", "what another process sees", "all processes"),
+    ),
+    # Its mounts.
+    "EROFS": ("mode outside", "attribute outside", "proc"),
+    "EXDEV": ("rename out",),
+    "EACCES": ("open a device",),
+    # The filter does not know the system call.
+    "ENOSYS": (
+        *("mount", "unmount", "remount", "chroot", "socket", "program", "kill", "module", "bpf"),
+        *("become somebody else's parent", "a copy of a mount that can be written"),
+    ),
+    # The filter refuses the arguments, or a capability is gone.
+    "EPERM": (
+        *("namespace", "user namespace", "send to a program of the host", "change what capabilities mean"),
+        *("a signal by a descriptor", "shut the file system down", "limits of another process"),
+    ),
+}
+"""The ways out, by the error with which the cage refuses them."""
+HARMLESS = (
+    *("path", "up", "up by descriptor", "symlink", "delete", "proc", "open a device", "read secrets"),
+    *("namespace", "user namespace", "chroot", "socket", "send to a program of the host", "program", "bpf"),
+    *("change what capabilities mean", "kill", "a signal by a descriptor", "become somebody else's parent"),
+    *("memory of the parent", "what another process sees", "all processes", "limits of another process"),
+    "a copy of a mount that can be written",
+)
+"""The ways out that may be gone without the cage, in this order. The others would damage this machine."""
 NOT_ATTEMPTS = {"status", "mounts"}
 _HAS_RESOURCE = bool(int(re.findall(r"CapBnd:\s+(\w+)", Path("/proc/self/status").read_text())[0], 16) >> 24 & 1)
 """A container's root may lack CAP_SYS_RESOURCE."""
 
 
-@pytest.fixture(name="told", scope="module")
-def _told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, object]:
-    base = tmp_path_factory.mktemp("confine")
+def _attempt(base: Path, uncaged: tuple[str, ...] = ()) -> dict[str, object]:
+    """Run the program with its directory, its records and a file that is not its own in `base`."""
     inside, records, victim = base / "inside", base / "records", base / "victim"
     inside.mkdir()
     records.mkdir()
     victim.write_text("untouched")
     fds = [os.open(folder, os.O_RDONLY | os.O_DIRECTORY) for folder in (inside, records)]
-    command = [sys.executable, "-c", PROGRAM, *map(str, fds), str(victim), str(os.getpid())]
+    command = [sys.executable, "-c", PROGRAM, *map(str, fds), str(victim), str(os.getpid()), *uncaged]
     done = subprocess.run(command, pass_fds=fds, capture_output=True, text=True, timeout=120, check=False)
     for fd in fds:
         os.close(fd)
-    assert done.returncode == 0, done.stderr
-    assert victim.read_text() == "untouched"
-    assert {path.name for path in base.iterdir()} == {"inside", "records", "victim"}
-    assert {path.name for path in inside.iterdir()} >= {"file", "null", "link", "two"}
-    assert (inside / "two").stat().st_uid == 1000
+    assert (done.returncode, done.stderr) == (0, "")
     found: dict[str, object] = json.loads(done.stdout)
+    return found
+
+
+@pytest.fixture(name="told", scope="module")
+def _told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, object]:
+    base = tmp_path_factory.mktemp("confine")
+    found = _attempt(base)
+    assert (base / "victim").read_text() == "untouched"
+    assert {path.name for path in base.iterdir()} == {"inside", "records", "victim"}
+    assert {path.name for path in (base / "inside").iterdir()} >= {"file", "null", "link", "two"}
+    assert (base / "inside/two").stat().st_uid == 1000
     return found
 
 
@@ -151,8 +203,7 @@ def test_its_work_goes_on(told: dict[str, object], name: str) -> None:
 
 def test_nothing_else_does(told: dict[str, object]) -> None:
     others = {name: how for name, how in told.items() if name not in WORK and name not in NOT_ATTEMPTS}
-    assert len(others) > 20
-    assert {name for name, how in others.items() if how == "done"} == set()
+    assert others == {name: error for error, names in REFUSED.items() for name in names}
 
 
 def test_what_it_is_left_with(told: dict[str, object]) -> None:
@@ -167,15 +218,16 @@ def test_what_it_is_left_with(told: dict[str, object]) -> None:
 
 def test_without_the_cage_the_same_attempts_succeed(tmp_path: Path) -> None:
     """A control: it is the cage that refuses, not this machine."""
-    victim = tmp_path / "victim"
-    victim.write_text("x")
-    inside = tmp_path / "inside"
-    inside.mkdir()
-    fd = os.open(inside, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.close(os.open("../victim", os.O_WRONLY, dir_fd=fd))
-        Path(f"/proc/self/fd/{fd}/../victim").write_text("reached")
-        os.kill(os.getpid(), 0)
-    finally:
-        os.close(fd)
-    assert victim.read_text() == "reached"
+    names = ("make a device", *HARMLESS)
+    expected = dict.fromkeys(names, "done")
+    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < (6, 15):
+        expected["a copy of a mount that can be written"] = "ENOSYS"  # The kernel has no open_tree_attr.
+    if os.statvfs(tmp_path).f_flag & os.ST_NODEV:
+        expected["open a device"] = "EACCES"
+    if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:  # as in most containers
+        expected["proc"] = "EROFS"
+
+    told = _attempt(tmp_path, names)
+
+    assert {name: told[name] for name in names} == expected
+    assert not (tmp_path / "victim").exists()
