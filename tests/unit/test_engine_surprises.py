@@ -5,27 +5,36 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, PeerError
 from farmd.base.line import Line, LineServer
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.report import decode_report
 from farmd.cluster.engine.transport import Transport
+from farmd.cluster.engine.wire import HEADER, MAX_DATAGRAM, Channel, Dropped
 from farmd.cluster.protocol.binary import roll_text
 from farmd.cluster.protocol.core import Node
+from farmd.cluster.protocol.messages import Fetch
 from farmd.config import farmfile
+from farmd.config.farmconfig import Member
+from farmd.config.keyring import KeyRing
+from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED
 from tests.unit.alone import write_farm
 from tests.unit.test_daemon_engine import Filter, alone, before, engine_of, until
+from tests.unit.test_membership_wire import RING, SECOND, meet, opened
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -126,5 +135,43 @@ def test_a_command_that_fails_closes_the_filter_and_ends_the_engine(
         await listener
 
     asyncio.run(scene())
+    assert filter_.deadline_ns == 0
+    assert set(filter_.planes.values()) == {CLOSED}
+
+
+def test_an_engine_that_was_restored_from_a_snapshot_closes_the_filter_and_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its peer has heard what it said between the snapshot and the restore."""
+    monkeypatch.setattr(engine_room, "go_realtime", tuple)
+    monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
+    monkeypatch.setattr(KeyRing, "new", lambda: RING)
+    filter_, config = Filter(), alone(tmp_path)
+    other = Member(NodeId(1), "node2", Role.NODE, (ip_address("127.0.0.2"),), 100)
+    config = replace(config, members=(config.me, other))
+    both = frozenset({config.me.id, other.id})
+
+    async def scene(wire: socket.socket) -> None:
+        running = asyncio.create_task(engine_of(config, filter_, Transport(config)).run())
+        assert await until(filter_.accepts_everything)
+        old, source = wire.recvfrom(MAX_DATAGRAM)
+        later = Channel(RING, config.farm, config.me.id, BootId(HEADER.unpack_from(old)[5]), both)
+        peer = Channel(RING, config.farm, other.id, BootId(22), both)
+        meet(peer, later)
+        for _ in range(2000):
+            opened(peer, later.seal(Fetch()))
+        told = peer.open(old, SECOND)
+        assert isinstance(told, Dropped)
+        assert told.reply is not None
+        while not running.done():  # After a stall the engine throws away what waits in its sockets.
+            wire.sendto(told.reply, source)
+            await asyncio.sleep(0.1)
+        await running
+
+    with socket.socket(type=socket.SOCK_DGRAM) as wire:
+        wire.bind(("127.0.0.2", config.port))
+        wire.settimeout(10)
+        with pytest.raises(PeerError, match="restored from a snapshot"):
+            asyncio.run(asyncio.wait_for(scene(wire), 30))
     assert filter_.deadline_ns == 0
     assert set(filter_.planes.values()) == {CLOSED}
