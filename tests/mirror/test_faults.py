@@ -428,6 +428,7 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         writer.start()
         slow = "changes wait for room"
         one.wait("told of it", lambda status: any(slow in each["text"] for each in status["events"]))
+        assert {event["type"] for event in one.status()["events"] if slow in event["text"]} == {"mirror.peer-slow"}
         writer.join(60)
         one.wait("careful", lambda status: status["peer"]["connected"] and "disk of node 2 is full" in status["why"])
         assert two.status()["uptodate"]

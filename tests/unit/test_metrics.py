@@ -296,3 +296,11 @@ def test_the_words_are_those_of_the_other_rooms() -> None:
 @pytest.mark.parametrize("facts", [NODE, WITNESS], ids=["node", "witness"])
 def test_the_same_answers_give_the_same_metrics(facts: ExporterFacts) -> None:
     assert samples(everything(), facts) == samples(everything(), facts)
+
+
+def test_a_mirrors_slow_peer_is_counted() -> None:
+    from farmd.mirror.protocol.commands import News
+
+    counted = Totals().fold([event(1, News.PEER_SLOW), event(2, "engine.stalled"), event(3, News.PEER_SLOW)])
+
+    assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_stalls_total") == 2

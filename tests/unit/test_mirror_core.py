@@ -48,6 +48,7 @@ from farmd.mirror.protocol.events import (
     PeerConnected,
     PeerLost,
     PeerSaid,
+    PeerSlow,
     Recovered,
     RegisterRead,
     ResyncSent,
@@ -649,3 +650,13 @@ def test_the_operators_register_moves_for_a_lost_peer_and_for_orders_only() -> N
     assert decide_by_operator(register, Claim(G1, G2, Occasion.START), ONE, ordered=True).granted
     assert followed(register, G2, TWO).generation == G2
     assert followed(Register(G2, ONE, 2), G1, TWO).generation == G2
+
+
+def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
+    node = _synced()
+
+    (told,) = node.handle(0, PeerSlow("the peer's disk is slow"))
+
+    assert isinstance(told, Tell)
+    assert (str(told.news), told.text) == ("mirror.peer-slow", "the peer's disk is slow")
+    assert node.status().peer_sync is PeerSync.SYNCED
