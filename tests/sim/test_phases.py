@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The diagram of a node's phases in docs/design/membership.md shows the ways that nodes go in storms."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+from farmd.cluster.protocol.commands import Phase
+from farmd.cluster.protocol.core import Node
+from tests.sim.arrows import drawn, gone
+from tests.sim.host import Host
+from tests.sim.patching import patched
+from tests.sim.storm import draw_farm, ride
+from tests.sim.world import World
+
+SEEDS = range(25)
+
+
+class Shown:
+    """What a node said last. The core keeps no phase: it works it out for whoever asks."""
+
+    phase: Phase
+
+
+def test_the_diagram_has_the_ways_that_nodes_go() -> None:
+    shown: defaultdict[Node, Shown] = defaultdict(Shown)
+    execute = World._execute
+
+    def ask_and_execute(world: World, host: Host, commands: list[Any]) -> None:
+        if host.node is not None:
+            shown[host.node].phase = host.node.status(host.clock.local(world.now_ns)).phase
+        execute(world, host, commands)
+
+    with patched([(World, "_execute", ask_and_execute)]), gone(Shown, "phase") as ways:
+        for seed in SEEDS:
+            ride(seed, draw_farm(seed, wire=False))
+
+    arrows = drawn("membership")
+    assert arrows <= ways
+    assert {after for _, after in arrows} == set(Phase)
+    assert {after for _, after in ways - arrows} <= {Phase.LEAVING, Phase.CLOSED}, "a node may leave in any phase"
