@@ -14,7 +14,7 @@ import pytest
 
 from farmd.config.keyring import KeyRing
 from farmd.lab.farm import Farm
-from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIRTUAL_MAC
+from farmd.lab.plan import GATEWAY, PORT_BY_CONNECTION, VIP, VIRTUAL_MAC
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import DELIVERIES, Edit, file_of, reload, replaced, rewrite, wait_in_force
 from tests.lab.test_delivery import make_neighbour, url_of
@@ -56,13 +56,14 @@ CHANGES: dict[str, Edit] = {
 @contextmanager
 def nobody_notices(farm: Farm, *, moves: bool = False) -> Iterator[None]:
     """What happens within is in force everywhere at the end, and neither clients nor the view have noticed."""
-    before, last = farm.status("node1")["config_hash"], {node: farm.last_event(node) for node in NODES}
+    nodes = [host.name for host in farm.lab.plan.serving]
+    before, last = farm.status("node1")["config_hash"], {node: farm.last_event(node) for node in nodes}
     with traffic(farm, moves=moves) as running:
         tally = running.tally()
         yield
-        wait_in_force(farm, NODES, before)
+        wait_in_force(farm, nodes, before)
         since = running.tally().since(tally)
-        told = {node: farm.events(node, after=last[node]) for node in NODES}
+        told = {node: farm.events(node, after=last[node]) for node in nodes}
         assert since.whole, (since, told)
     for node, events in told.items():
         assert not TROUBLE & {event["type"] for event in events}, (node, events)
@@ -118,3 +119,13 @@ def test_nobody_notices_another_hash_key_and_new_keys_on_one_server_after_the_ot
         file_of(farm, node, "farm.key").write_text(replace(new, active=2).render())
         reload(farm, [node])
     farm.wait_serving(NODES)
+
+
+def test_nobody_notices_another_profile_of_a_farm_of_two(make_farm: MakeFarm) -> None:
+    pair, nodes = make_farm(nodes=2), NODES[:2]
+    said = {"exclusive": 'profile = "exclusive"', "available": f'profile = "available"\ngateway = "{GATEWAY}"'}
+    for old, new in (("exclusive", "available"), ("available", "exclusive")):
+        rewrite(pair, nodes, replaced(said[old], said[new]))
+        with nobody_notices(pair):
+            reload(pair, nodes)
+        assert {pair.status(node)["profile"] for node in nodes} == {new}
