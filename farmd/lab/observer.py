@@ -13,7 +13,7 @@ import socket
 import struct
 import threading
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from farmd.lab.netns import in_namespace
@@ -69,10 +69,14 @@ class Observation:
 class Observer:
     """A capture on every client's port of a lab's switch, from `start` (or `with`) until `stop`."""
 
-    def __init__(self, plan: LabPlan, *, moves: bool = False) -> None:
-        """`moves`: the farm's delivery changes, so VIPs are where any of them puts them."""
+    def __init__(self, plan: LabPlan, *, moves: bool = False, other_macs: Collection[bytes] = ()) -> None:
+        """`moves`: the farm's delivery changes, so VIPs are where any of them puts them.
+
+        `other_macs`: virtual MACs that the farm may get meanwhile, beside the lab's own.
+        """
         self.plan = plan
         self._moves = moves
+        self._other_macs = other_macs
         self.announcements: list[tuple[int, Announcement]] = []
         self._asked: dict[tuple[Flow, int], Asked] = {}
         self._from_virtual_mac = 0
@@ -114,6 +118,7 @@ class Observer:
         """The verdict over a span of time."""
         self._lost += sum(lost_frames(capture) for capture in self._sockets)
         announced = [said for at, said in self.announcements if since_ns <= at and (until_ns is None or at < until_ns)]
+        announced = [said for said in announced if said.announced_mac not in self._other_macs]
         return judge(
             self.plan, self.asked(since_ns, until_ns), announced, self._from_virtual_mac, self._lost, moves=self._moves
         )
@@ -138,7 +143,7 @@ class Observer:
             self._note(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
 
     def _note(self, frame: bytes, at_ns: int, *, outgoing: bool) -> None:
-        if outgoing and frame[6:12] == self.plan.virtual_mac:
+        if outgoing and frame[6:12] in (self.plan.virtual_mac, *self._other_macs):
             self._from_virtual_mac += 1
         segment = read_syn(frame)
         # The switch floods a SYN to the other clients too: only the port it came in on counts.

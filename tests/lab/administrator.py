@@ -4,7 +4,7 @@
     python -m tests.lab.administrator --minutes 60
 
 No SYN is ever answered by two nodes, and no connection ends but those of a server that was told to leave. A run that
-fails prints its seed, and does the same again with `--seed`.
+fails prints its seed, and does the same again with `--seed`. `tests.lab.wishes` has what he writes into farm.toml.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import re
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TypeVar
@@ -36,54 +36,17 @@ from farmd.lab.observer import Observation, Observer
 from farmd.lab.plan import VIP, LabPlan
 from farmd.lab.probe import Prober
 from tests.lab.builds import ROOT, another_layout, another_program, new_build, upgrade
-from tests.lab.reloads import DELIVERIES, file_of, wait_in_force
+from tests.lab.reloads import file_of, wait_in_force
+from tests.lab.test_neighbours import known_mac
+from tests.lab.wishes import CHOICES, KEY_FILES, NODES, OTHER_MACS, UNAGREED, Wishes
 
-NODES = ("node1", "node2", "node3", "node4")
-SECOND_VIP = "10.77.0.101"
 PATIENCE_S = 90
-AFFINITIES = ("client-ip", "client-network")
+UPGRADE = "another build"
 _DISK = "64m"
-_DAY_S = 86_400
 
 Value = TypeVar("Value")
-
-
-@dataclass(frozen=True)
-class Wishes:
-    """What farm.toml says beside what the lab wrote."""
-
-    weight: int = 100
-    affinity: str = "client-ip"
-    group: bool = False
-    rule: bool = False
-    vip: bool = False
-    timing: str = "default"
-    delivery: str = "flood"
-    port: int = 4804
-    voters: tuple[str, ...] = ()
-    absent: str = ""
-
-    def written(self, text: str) -> str:
-        """`text`, the lab's farm.toml of one server, as it is wished."""
-        text = text.replace('name = "node2"\nnumber', f'name = "node2"\nweight = {self.weight}\nnumber')
-        text = text.replace('affinity = "client-ip"\n', f'affinity = "{self.affinity}"\n')
-        text = text.replace('timing = "default"', f'timing = "{self.timing}"')
-        text = text.replace(DELIVERIES["flood"], DELIVERIES[self.delivery])
-        head = f"[farm]\nport = {self.port}\ndrain_deadline_s = {_DAY_S}\n"
-        if voters := [name for name in self.voters if name != self.absent]:
-            head += f"voters = {voters}\n".replace("'", '"')
-        text = text.replace("[farm]\n", head)
-        if self.group:
-            text = text.replace("port = 80\n", 'port = 80\ngroup = "web"\n') + '\n[[group]]\nname = "web"\n'
-        if self.rule:
-            text += f'\n[[rule]]\nname = "more"\nvip = "{VIP}"\nprotocol = "udp"\nport = 53\n'
-        if self.vip:
-            text += f'\n[[vip]]\naddress = "{SECOND_VIP}"\n\n[[rule]]\nname = "second"\nvip = "{SECOND_VIP}"\n'
-            text += 'protocol = "tcp"\nport = 80\n'
-        if self.absent:
-            text, count = re.subn(rf'\[\[member\]\]\nname = "{self.absent}"\n([^\[\n].*\n)*', "", text)
-            assert count == 1
-        return text
+Agenda = Callable[[Sequence[str], random.Random], Iterable[str]]
+"""Says which of the duties are done, and in which order."""
 
 
 class Administrator:
@@ -99,24 +62,19 @@ class Administrator:
         self._texts = {node: file_of(farm, node).read_text() for node in NODES}
         self._wishes = Wishes()
         self.duties: dict[str, Callable[[], None]] = {
-            "a weight": lambda: self._change(weight=self._other(self._wishes.weight, 50, 100, 200)),
-            "an affinity": lambda: self._change(affinity=self._other(self._wishes.affinity, *AFFINITIES)),
-            "a group": lambda: self._change(group=not self._wishes.group),
-            "a rule": lambda: self._change(rule=not self._wishes.rule),
-            "a VIP": lambda: self._change(vip=not self._wishes.vip),
-            "the timing": lambda: self._change(timing=self._other(self._wishes.timing, "default", "fast")),
-            "the delivery": lambda: self._change(delivery=self._other(self._wishes.delivery, *DELIVERIES)),
-            "the port": lambda: self._change(port=self._other(self._wishes.port, 4804, 4900)),
-            "the voters": lambda: self._change(voters=self._other(self._wishes.voters, (), NODES[:1], NODES[:3])),
+            **{duty: partial(self._choose, wish) for duty, (wish, _) in CHOICES.items()},
+            "the virtual MAC": self._new_virtual_mac,
             "the hash key": self._new_hash_key,
             "a mistake in farm.toml": self._mistake,
             "a drain": self._drain,
             "farmd stopped and started": lambda: self._restart(self._farm.lab.stop),
             "farmd killed": lambda: self._restart(self._farm.lab.kill_daemon),
-            "another build": self._upgrade,
             "full disks": self._fill_disks,
             "a server removed and added": self._remove_and_add,
         }
+        if len(builds) > 1:
+            self.duties[UPGRADE] = self._upgrade
+        self._write_keys(file_of(farm, "node1", KEY_FILES[0]).read_text())
 
     def troubles(self) -> str:
         """What the nodes say that could explain a loss; a machine that stood still for longer than a lease is one."""
@@ -135,30 +93,52 @@ class Administrator:
     def _other(self, now: Value, *choices: Value) -> Value:
         return self._random.choice([one for one in choices if one != now])
 
+    def _choose(self, wish: str) -> None:
+        choices = dict(CHOICES.values())[wish]
+        self._change(**{wish: self._other(getattr(self._wishes, wish), *choices)})
+
+    def _new_virtual_mac(self) -> None:
+        """Delivery `directed` has none, so the farm goes back to `flood` with it."""
+        delivery = "flood" if self._wishes.delivery == "directed" else self._wishes.delivery
+        self._change(other_mac=not self._wishes.other_mac, delivery=delivery)
+        self._farm.wait("client1 knows it", lambda: known_mac(self._farm, "client1", VIP) == self._wishes.virtual_mac)
+
     def _change(self, **values: object) -> None:
         self._wishes = replace(self._wishes, **values)  # type: ignore[arg-type]
         for node in NODES:
             file_of(self._farm, node).write_text(self._wishes.written(self._texts[node]))
-        self._reload()
+        self._reload(is_agreed=not values.keys() <= UNAGREED)
 
     def _present(self) -> list[str]:
         return [node for node in NODES if node != self._wishes.absent]
 
-    def _reload(self) -> None:
-        """One server after the other, in any order and at any pace."""
+    def _reload(self, *, is_agreed: bool = True) -> None:
+        """One server after the other, in any order and at any pace. `is_agreed`: a view puts the change in force."""
         before = self._farm.status("node1")["config_hash"]
+        last = {node: self._farm.last_event(node) for node in self._present()}
         for node in self._random.sample(self._present(), len(self._present())):
             self._farm.wait(f"{node} reloads", lambda node=node: bool(self._farm.lab.api(node).reload()))  # type: ignore[misc]
             time.sleep(self._random.choice((0, 0.2, 1)))
-        wait_in_force(self._farm, self._present(), before)
+        if is_agreed:
+            wait_in_force(self._farm, self._present(), before)
+        else:
+            self._farm.wait("farmd has started again everywhere", partial(self._have_started, last), seconds=PATIENCE_S)
         self._farm.wait_serving(self._present(), seconds=PATIENCE_S)
+
+    def _have_started(self, last: dict[str, int]) -> bool:
+        return all(self._farm.first_event(node, "filter.attached", after=event) for node, event in last.items())
 
     def _new_hash_key(self) -> None:
         ring = KeyRing.parse(file_of(self._farm, "node1", "farm.key").read_text(), Path("farm.key"))
-        text = replace(ring, hash_key=self._random.randbytes(16)).render()
-        for node in NODES:
-            file_of(self._farm, node, "farm.key").write_text(text)
+        self._write_keys(replace(ring, hash_key=self._random.randbytes(16)).render())
         self._reload()
+
+    def _write_keys(self, text: str) -> None:
+        for node in NODES:
+            for name in KEY_FILES:
+                path = file_of(self._farm, node, name)
+                path.touch(0o600)
+                path.write_text(text)
 
     def _mistake(self) -> None:
         node = self._random.choice(self._present())
@@ -248,17 +228,22 @@ def judge(since: Tally, seen: Observation, administrator: Administrator) -> None
     assert (lost, since.strays, seen.clean) == ({}, 0, True), (since, seen)
 
 
-def main() -> None:
-    """Until the time is over or a promise is broken."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=float, default=30)
-    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    options = parser.parse_args()
-    rng = random.Random(options.seed)
-    print(f"seed {options.seed}", flush=True)
-    with small_disk() as folder, TemporaryDirectory() as another:
-        changes = (another_program, another_layout)
-        builds = (ROOT, *(new_build(Path(another) / change.__name__, change) for change in changes))
+def at_random(seconds: float) -> Agenda:
+    """Any duty after any other, until the time is over."""
+
+    def agenda(duties: Sequence[str], rng: random.Random) -> Iterator[str]:
+        end_s = time.monotonic() + seconds
+        while time.monotonic() < end_s:
+            yield rng.choice(duties)
+
+    return agenda
+
+
+def storm(seed: int, agenda: Agenda, builds: Sequence[Path] = (ROOT,)) -> None:
+    """Build a farm, put it under load and do the duties. AssertionError or FarmError if a promise is broken."""
+    rng = random.Random(seed)
+    print(f"seed {seed}", flush=True)
+    with small_disk() as folder:
         plan = LabPlan(name=f"a{os.getpid() % 10**6}", nodes=len(NODES), run_dir=folder)
         farm = Farm(Lab(plan))
         administrator: Administrator | None = None
@@ -268,12 +253,10 @@ def main() -> None:
             flows = probe.flows_of(plan, 1) + probe.flows_of(plan, 1, ipv6=True)
             with Connections(plan, 200) as connections, Prober(plan, flows, 500):
                 administrator = Administrator(farm, rng, builds)
-                end_s = time.monotonic() + options.minutes * 60
-                while time.monotonic() < end_s:
-                    duty = rng.choice(list(administrator.duties))
+                for duty in agenda(list(administrator.duties), rng):
                     before, began_s = connections.tally(), time.monotonic()
                     administrator.left.clear()
-                    with Observer(plan, moves=True) as observer:
+                    with Observer(plan, moves=True, other_macs=OTHER_MACS) as observer:
                         administrator.duties[duty]()
                     since, seen = connections.tally().since(before), observer.observation()
                     took_s = time.monotonic() - began_s
@@ -284,6 +267,20 @@ def main() -> None:
             raise
         finally:
             farm.lab.down()
+
+
+def main() -> None:
+    """Until the time is over or a promise is broken."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    parser.add_argument("--duty", action="append", help="do only the duties that are named, once and in that order")
+    options = parser.parse_args()
+    changes = (another_program, another_layout) if not options.duty or UPGRADE in options.duty else ()
+    agenda: Agenda = (lambda *_: options.duty) if options.duty else at_random(options.minutes * 60)
+    with TemporaryDirectory() as another:
+        builds = (ROOT, *(new_build(Path(another) / change.__name__, change) for change in changes))
+        storm(options.seed, agenda, builds)
     print("nobody noticed anything")
 
 
