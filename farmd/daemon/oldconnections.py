@@ -15,7 +15,7 @@ from farmd.host import conntrack, interfaces, linkstate, sockets
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
 _CERTAIN_NS = 1_000_000_000
-"""A node without a lease gets no clients for three seconds at least: all that it has until then are old connections."""
+"""A node that was given up seldom gets clients again sooner: all that it has until then are old connections."""
 
 
 class OldConnections:
@@ -37,17 +37,18 @@ class OldConnections:
         if self._lost is None or report.view is None:
             return
         epoch, lost_ns = self._lost
+        is_member = self._config.me.id in report.view.members
+        serves = is_member and report.started and report.deadline_ns > report.at_ns
         if self._had is None:
             vips = self._config.vips
             self._had = sockets.connections(vips), conntrack.passed_on(vips)
-            if boot_ns() - lost_ns > _CERTAIN_NS:
+            if boot_ns() - lost_ns > _CERTAIN_NS or serves:
                 self._lost = None
                 return
-        is_member = self._config.me.id in report.view.members
         if not is_member or report.view.epoch > epoch + 1:  # It may not have seen the view that left it out.
             self._lost = None
             self._end(*self._had)
-        elif is_member and report.started and report.deadline_ns > report.at_ns:
+        elif serves:
             self._lost = None
 
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> None:

@@ -94,6 +94,21 @@ def test_a_node_that_failed_often_comes_in_at_once_only_for_a_database_that_need
     assert (held in members) == (held == N2 and not is_stopped)
 
 
+def test_a_primary_that_is_back_at_once_leaves_the_other_node_time_to_take_over() -> None:
+    world = formed(Farm(5, fenced=True))
+    for node in world.hosts:
+        world.request(N1, SetWeight(node, 100 * (node == N1), None))
+        wait(world, SECOND)
+    for _ in range(3):
+        world.network.cut |= {(N1, node) for node in world.hosts}
+        wait(world, 2 * SECOND)
+        world.network.cut.clear()
+        wait(world, 300 * MS)
+        assert N1 not in status(world, 0).view.members
+        wait(world, 500 * MS)
+        assert N1 in status(world, 0).view.members, "nobody took over, so its hold-down does not grow"
+
+
 def test_what_a_drained_node_had_is_marked_when_it_leaves_and_another_one_has_older_connections() -> None:
     """Else its clients would wait for an answer until the other one's connections have ended."""
     world = formed(Farm(3))

@@ -28,5 +28,5 @@ def test_they_end_if_there_was_a_view_without_this_node(
     view = view if is_member else replace(view, members=view.members - {config.me.id})
     old = OldConnections(config)
     old.begin(view.epoch - views_later)
-    old.look(farms.report(view))
+    old.look(farms.report(view, deadline_ns=0))
     assert end.called == ends

@@ -239,8 +239,7 @@ def _joiners(
 ) -> frozenset[NodeId]:
     """Nodes to let in: steadily heard for their hold-down, or at once if nobody serves.
 
-    Two more come in at once. One serves beside us, and its disk has our roll: it could not adopt the view before. The
-    other one has the copy of a database that no member serves.
+    Also at once who serves beside us, if its disk has our roll: it could not adopt the view before.
     """
     settings = state.configs[config_id]
     serving = bool(stay)
@@ -260,24 +259,25 @@ def _joiners(
             continue
         # Two that serve alone serve everything twice: the sooner they share, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside
-        has_waited = now_ns - peer.steady_ns >= state.hold_down.needed_ns(now_ns, node)
-        if not serving or both_alone or has_waited or _is_needed(state, node, stay):
+        if not serving or both_alone or now_ns - peer.steady_ns >= _hold_down_ns(state, now_ns, node, stay):
             ripe.add(node)
     if not serving and not _all_there(state, now_ns, ripe):
         return frozenset()
     return frozenset(ripe)
 
 
-def _is_needed(state: State, node: NodeId, stay: frozenset[NodeId]) -> bool:
-    """`node` would run a database that none of `stay` has. Its hold-down would keep that dark for up to a minute."""
+def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeId]) -> int:
+    """Short if `node` would run a database that none of `stay` serves, which would else be dark for up to a minute.
+
+    The node that served it last waits the shortest hold-down all the same: the other node may be taking over.
+    """
     view, in_force = state.view, state.configs.get(state.view.config_id)
-    said = told(state.peers[node].last)[0]
-    return in_force is not None and any(
-        node in nodes
-        and not any(view.weights[group][member] for member in stay)
-        and (group >= len(said) or said[group] <= Hindrance.RECOVERING)
-        for group, nodes in in_force.copies.items()
-    )
+    said, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
+    for group, nodes in in_force.copies.items() if in_force is not None else ():
+        is_willing = node in nodes and (group >= len(said) or said[group] <= Hindrance.RECOVERING)
+        if is_willing and not any(view.weights[group][member] for member in stay):
+            waits_ns.append(state.settings.timing.hold_down_ns if view.weights[group][node] and nodes & stay else 0)
+    return min(waits_ns)
 
 
 def _all_there(state: State, now_ns: int, ripe: set[NodeId]) -> bool:
