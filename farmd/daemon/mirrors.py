@@ -34,7 +34,8 @@ from farmd.mirror.datapath.image import make as make_image
 from farmd.mirror.datapath.removal import delete
 from farmd.model.answers import ProblemData
 
-_REGISTER_S = 1.0
+_REGISTER_S = 2.5
+"""Longer than a store may take."""
 _ORDER_S = 45.0
 """More than a node gives its own work (`farmd.mirror.node.calls`)."""
 _STATUS_S = 1.0

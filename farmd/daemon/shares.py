@@ -75,6 +75,7 @@ class ModuleShares:
         """By module of mode `mirror`: asks its register whether the other node has taken over. Raises FarmError."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
+        self._taking: dict[int, asyncio.Task[None]] = {}
         self._wishes: dict[str, _Wish] = {}
         self._news = asyncio.Event()
         self._path = config.state_dir / "lowered.json"
@@ -104,8 +105,8 @@ class ModuleShares:
 
     async def _bring(self, group: int, wish: _Wish, report: EngineReport) -> None:
         if wish.module.has_one_owner:
-            if wish.module.pair is not None and await self._may_ask(group, wish, report):
-                await own_group(self._engine, self._config, report, group, wish.serves)
+            if wish.module.pair is not None:
+                await self._bring_pair(group, wish, report)
             return
         self._note_others(wish.module.name, others_serve(self._config, report, group))
         me = self._config.me.id
@@ -114,19 +115,31 @@ class ModuleShares:
         if report.view is not None:
             await self._weigh(group, wish, report, report.view.weights[group][me])
 
-    async def _may_ask(self, group: int, wish: _Wish, report: EngineReport) -> bool:
+    async def _bring_pair(self, group: int, wish: _Wish, report: EngineReport) -> None:
+        """To take clients needs the register, which may be slow: other modules must not wait for that."""
+        if not wish.serves:
+            await own_group(self._engine, self._config, report, group, False)
+        elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
+            self._taking[group] = task = asyncio.create_task(self._take(group, wish.module.name))
+            task.add_done_callback(lambda _: self._taking.pop(group))
+
+    async def _take(self, group: int, name: str) -> None:
         """A primary takes clients only if its data still count.
 
         Else: 1. it is cut off, and the other node takes over; 2. it is back in the view before its mirror has heard of
         that, takes the clients back, and answers them with old data.
         """
-        view, name = report.view, wish.module.name
-        if view is None or not wish.serves or not owner_weights(self._config, report, group, serves=True):
-            return True
-        try:
-            return not await self.is_replaced[name]() and self._wishes[name].serves
-        except FarmError:  # A database must be able to restart while its store is away.
-            return not any(view.weights[group][member] for member in view.members - {self._config.me.id})
+        is_replaced: bool | None = None
+        with suppress(FarmError):
+            is_replaced = await self.is_replaced[name]()
+        with suppress(FarmError):
+            report = await self._engine.report()
+            if is_replaced is None:  # A database must be able to restart while its store is away.
+                is_replaced = others_serve(self._config, report, group)
+            if not is_replaced and self._wishes[name].serves and self._engine.goes_by_our_config(report):
+                await own_group(self._engine, self._config, report, group, True)
+                if not self._wishes[name].serves:  # It has failed meanwhile, and gives them back at once.
+                    self._news.set()
 
     async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
         """Lower this node's weight while its application warms up, or to 0 where nobody shall have its clients.

@@ -176,11 +176,14 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         view, asked = farms.view(), AsyncMock()
         table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
         report = farms.report(replace(view, weights=(view.weights[0], table)))
-        engine = cast(EngineSupervisor, SimpleNamespace(ask=asked))
+        engine = cast(
+            EngineSupervisor, SimpleNamespace(ask=asked, report=AsyncMock(return_value=report), goes_by_our_config=bool)
+        )
         shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
         shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
         shares.want(DATABASE, True, "", is_ordered=False)
         await shares._bring(GROUP, shares._wishes["heavy"], report)
+        await asyncio.gather(*shares._taking.values())
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
 
     assert asyncio.run(work()) == [ME] * takes
