@@ -245,17 +245,22 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     if not module["services"]:
         return ""
     start = f"systemctl start {' '.join(module['services'])}"
-    return f".\nIt is stopped on both servers. To go on without farmd, run this on {_newest(copy)}: {start}"
+    return f".\nNeither server runs it any more. To go on without farmd, run this on {_newest(copy)}: {start}"
 
 
 def _newest(copy: Mapping[str, Any]) -> str:
     """Which of a mirror's two servers has all data."""
-    if copy.get("in_sync") or "peer" not in copy or copy["generation"] == (copy["peer"]["generation"] or "0") == "0":
+    if copy.get("in_sync"):
         return "one of them"
-    mine, theirs = (int((one["generation"] or "0").partition("-")[0]) for one in (copy, copy["peer"]))
-    if copy["role"] == "primary" or (copy["uptodate"] and (mine > theirs or not copy["peer"]["uptodate"])):
+    if copy.get("role") == "primary" and not copy.get("split"):
         return "this one, as only this one has all data"
-    return "one of them" if copy["uptodate"] and mine == theirs else "the other one, as only that has all data"
+    peer = copy.get("peer", {})
+    if copy.get("split") or not peer.get("connected") or not peer["generation"]:
+        return "the one that ran it last: the other one may lack data"
+    mine, theirs = (int(one["generation"].partition("-")[0]) if one["uptodate"] else 0 for one in (copy, peer))
+    if mine == theirs:
+        return "one of them"
+    return "this one, as only this one has all data" if mine > theirs else "the other one, as only that has all data"
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:

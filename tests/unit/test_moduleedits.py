@@ -62,7 +62,9 @@ def copy(role: str, mine: str, theirs: str | None, *, in_sync: bool = False) -> 
     [
         (copy("secondary", "7-a", "7-a", in_sync=True), "one of them"),
         (copy("waiting", "7-a", "7-a"), "one of them"),
-        (copy("waiting", "0", None), "one of them"),
+        (copy("waiting", "0", None), "the one that ran it last"),
+        ({"role": "stopped", "in_sync": False}, "the one that ran it last"),
+        (copy("primary", "8-b", "8-c") | {"split": True}, "the one that ran it last"),
         (copy("primary", "8-b", None), "this one"),
         (copy("waiting", "10-b", "9-a"), "this one"),
         (copy("waiting", "9-a", "10-b"), "the other one"),
