@@ -21,13 +21,14 @@ _LOOK_S = 1.0
 async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -> None:
     """Keep the kernel's list true until cancelled. Without keepers: empty it, and return."""
     folders: dict[str, Path] = {}
+    asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
     told: frozenset[int] | None = None
     while told is None or keepers:
         for keeper in keepers:
             with suppress(FarmError):  # Without control groups no script runs.
                 folders[f"scripts of {keeper.config.name}"] = keeper.scripts.group.path
-            # A farmd that has just started does not know yet what runs, and must not take that out of the list.
-            if told is None or keeper.machine.runs:
+            if asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: asking systemd costs.
+                asked[keeper] = keeper.since, keeper.serving
                 folders |= await _folders_of(unit for unit in keeper.config.units if unit not in folders)
         ids: set[int] = set()
         for folder in folders.values():
@@ -42,7 +43,7 @@ async def _folders_of(units: Iterable[str]) -> dict[str, Path]:
     """The control groups of those units that run."""
     found = {}
     for unit in units:
-        with suppress(FarmError):  # It is asked again.
+        with suppress(FarmError):  # It is fenced at its VIP all the same.
             if group := (await systemd.show(unit)).cgroup.strip("/"):
                 found[unit] = cgroups.mount() / group
     return found

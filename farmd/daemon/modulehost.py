@@ -348,7 +348,7 @@ class ModuleHost(Part):
             data["trial"] = trial.last
         pair, name = self._pairs.get(keeper.config.name), keeper.config.name
         if data["trouble"] and pair is not None and pair.is_standby():
-            where = f"on this server; only replicated settings on {pair.peer}, where they can be written"
+            where = f"on this server. If it is in a replicated file, mend it on {pair.peer}"
             data["way_out"] = f"Mend that {where}. Then run `farmctl module start {name}` here"
         return data
 
