@@ -133,12 +133,16 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     if entry is None:
         known = ", ".join(one.name for one in entries())
         raise NotFound(f"module {name}", "there is no such folder, package or ready module", f"Ready are {known}")
+    is_mirror = entry.mode == ModuleMode.MIRROR
+    if wanted.other and not is_mirror:
+        command = f"farmctl module add mirror --service {wanted.service or 'UNIT'} --with {wanted.other}"
+        step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; else leave --with out"
+        raise BadRequest("--with", f"{name} copies no data to another server", step)
     if not wanted.service and not entry.units:
         raise BadRequest("--service", f"{name} is for any unit, and none is named", "Add --service UNIT")
-    is_mirror = entry.mode == ModuleMode.MIRROR
-    if is_mirror != bool(wanted.other):
-        step = f"Add --with NODE, the server that has the other copy of {name}" if is_mirror else "Leave it out"
-        raise BadRequest("--with", f"{name} is for {'two servers' if is_mirror else 'every server'}", step)
+    if is_mirror and not wanted.other:
+        step = f"Add --with NODE, the server that has the other copy of {name}"
+        raise BadRequest("--with", f"{name} is for two servers", step)
     unit, state = await _unit(entry, wanted.service)
     notes: list[str] = []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)

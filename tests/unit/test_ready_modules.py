@@ -86,6 +86,14 @@ def test_a_stopped_database_is_named_as_it_can_be_started(monkeypatch: pytest.Mo
     assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
 
 
+@pytest.mark.parametrize(("service", "named"), [("", "UNIT"), ("shop", "shop")])
+def test_a_container_with_a_second_server_is_sent_to_the_mirror(service: str, named: str) -> None:
+    wanted = ReadyWishes(vip="192.0.2.100", service=service, other="node2")
+    with pytest.raises(BadRequest, match="copies no data") as caught:
+        asyncio.run(catalogue.plan("container", wanted, "node1", {}))
+    assert f"`farmctl module add mirror --service {named} --with node2 --vip 192.0.2.100`" in caught.value.next_step
+
+
 def test_a_second_site_takes_no_vip_from_the_first() -> None:
     modules: Any = [{"name": "nginx", "vips": ["192.0.2.100"]}]
     refuse_lost_vips(modules, "nginx", "192.0.2.100")
