@@ -101,7 +101,8 @@ class Server:
         if self.pid() is not None:
             return
         wait_free(self.home / "disk.img")
-        # The namespace outlives its server; a real one comes up without the VIPs that it had on lo.
+        # The namespace outlives its server; a real one comes up without its firewall rules and the VIPs on lo.
+        netns.nft(self.namespace, "flush ruleset\n")
         netns.ip_batch(self.namespace, "address flush dev lo\nlink set lo down\nlink set lo up\n")
         keeper = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _KEEPER, "keeper"]
         keeper += [_cgroup(self.namespace), self.namespace, self.name]

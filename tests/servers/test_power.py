@@ -58,6 +58,16 @@ def test_a_power_cut_takes_what_was_not_flushed_and_nothing_else(lab: Lab) -> No
     assert server.run(["cat", "/srv/cached"]).stdout == ""
 
 
+def test_a_power_cut_takes_the_rules_of_its_firewall(lab: Lab) -> None:
+    server = lab.server("node1")
+    assert server.run(["nft", "add", "table", "ip", "nat"]).returncode == 0
+
+    lab.power("node1", Power.CUT)
+    lab.power("node1", Power.ON)
+
+    assert "nat" not in server.run(["nft", "list", "tables"]).stdout
+
+
 def test_a_reboot_keeps_files_and_addresses(lab: Lab) -> None:
     server = lab.server("node2")
     server.run(["sh", "-c", "echo kept > /srv/cached"])
