@@ -242,6 +242,9 @@ class Lab:
         for host in plan.hosts:
             netns.ip_batch(host.namespace, render.host_batch(host))
         netns.nft(plan.switch, render.switch_rules())
+        for host in plan.balancers:
+            plan.home(host).mkdir()
+            (plan.home(host) / "haproxy.cfg").write_text(render.haproxy_cfg(plan))
         if plan.servers:
             self._make_servers(progress)
         else:
@@ -272,10 +275,6 @@ class Lab:
         from farmd.joining import founding  # Slow to import, and only `up` needs it.
         from farmd.revisions.files import ClusterFiles
 
-        for host in self.plan.balancers:
-            home = self.plan.home(host)
-            home.mkdir()
-            (home / "haproxy.cfg").write_text(render.haproxy_cfg(self.plan))
         keys = founding.new_keys(self.plan.name)
         for host in self.plan.members:
             home = self.plan.home(host)
