@@ -1,45 +1,70 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ready modules of mode `mirror` beside PostgreSQL, as `farmctl module add` makes them; the primary loses its power."""
+"""Ready modules of mode `mirror` beside PostgreSQL, as `farmctl module add` makes them, harmed under load."""
 
 from __future__ import annotations
 
-import re
+import json
 import subprocess
+import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
-from tests.servers.counting import asking
-from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_power, must, wait_listed
+from tests.servers.counting import Told, asking, go_on
+from tests.servers.database import NODES, PAIR, add_module, form_farm, get_power, lose_power, must, other, wait_listed
+from tests.servers.documents import recipe
 
 pytestmark = pytest.mark.lab
 
 PACKAGES = (
     *("mariadb-server", "samba", "firebird3.0-server", "firebird3.0-utils"),
-    *("qemu-system-x86", "podman", "runc", "busybox-static"),
+    *("qemu-system-x86", "podman", "podman-compose", "runc", "busybox-static"),
     # For packages of SafeKit's users, so that one disk is built for both.
     *("apache2", "postgresql", "libvirt-daemon-system", "libvirt-clients", "iptables"),
 )
 SHARE = "[share]\npath = /srv/share\nguest ok = yes\nread only = no\nforce user = root\n"
 FIREBIRD = "localhost:/var/lib/firebird/3.0/data/d.fdb"
-GUEST_PORT, PAGE_PORT = 8081, 8082
+GUEST_PORT, PAGE_PORT, STORE_PORT = 8081, 8082, 8080
 GUEST = "-accel tcg -m 16 -nic none -drive file=disk,format=raw,cache=writethrough\n"
 GUEST += f"-serial tcp::{GUEST_PORT},server=on,wait=off\n"
 # crun wants more than a lab's server may, and its control groups have no limits for processes.
 CONTAINERS = '[containers]\nkeyring = false\npids_limit = 0\n[engine]\nruntime = "runc"\n'
-COUNTING = "trap exit TERM; httpd -p {port} -h /data; read found old < /data/n; n=$found; "
+COUNTING = "trap exit TERM; read found old < /data/n; n=$found; "
 COUNTING += "while :; do n=$((n+1)); echo $n $found > /data/m; sync /data/m; mv /data/m /data/n; sleep .1; done"
+MARIADB = "CREATE DATABASE d; CREATE TABLE d.t (n INT PRIMARY KEY); INSERT INTO d.t VALUES (0);"
+MARIADB += "CREATE USER lab IDENTIFIED BY 'lab'; GRANT ALL ON d.* TO lab"
+INSERT = "INSERT INTO t SELECT MAX(n)+1 FROM t; SELECT MAX(n), MAX(n)-1 FROM t"
+SMB = f"smbclient -s /dev/null -U% //{VIP}/share -c"
+# Each file has the next number as its name, and the numbers from there on as its lines.
+LINES = 2000
+PUT = f"""names=$({SMB} ls) && found=$(grep -oP '^  n-\\K[0-9]+' <<< "$names" | sort -n | tail -n 1) && """
+PUT += f'n=$((found+1)) && seq $n $((n+{LINES - 1})) | {SMB} "put - n-$n" >&2 && echo $n $found'
 COUNT = "SET HEADING OFF; INSERT INTO t SELECT MAX(n)+1 FROM t; COMMIT; SELECT MAX(n), MAX(n)-1 FROM t;"
 # A machine's serial port has one client at a time, and farmd wants to look, too.
 HEAR = 'read -r; for line in {1..9}; do read -r line && echo "$line"; done'
 ASKS = {
+    "mariadb": f"mariadb --no-defaults -h {VIP} -u lab -plab -Ne '{INSERT}' d",
+    "samba": f"{{ {PUT}; }}",
     "firebird": f"isql-fb -q -bail -user lab -password lab '{FIREBIRD.replace('localhost', str(VIP))}' <<< '{COUNT}'",
     "vm": f"{{ {HEAR}; }} < /dev/tcp/{VIP}/{GUEST_PORT}",
     "counter": f"curl -sf http://{VIP}:{PAGE_PORT}/n",
+    "store": f"curl -sf http://{VIP}:{STORE_PORT}/n",
 }
+UNITS = {
+    "mariadb": "mariadb",
+    "samba": "smbd",
+    "firebird": "firebird3.0",
+    "vm": "farm-vm@guest",
+    "counter": "counter",
+    "store": "store",
+}
+"""By module."""
 
 
 @pytest.fixture(scope="module")
@@ -47,34 +72,62 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
     lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
     form_farm(lab, package)
     for node in PAIR:
-        begin = "mkdir -p /srv/share; cat >> /etc/samba/smb.conf; systemctl restart smbd"
-        lab.server(node).run(["sh", "-c", begin], text=SHARE)
-        must(lab, node, "sh", "-c", "echo '[mysqld]\nbind-address = *' > /etc/mysql/mariadb.conf.d/99-lab.cnf")
-        must(lab, node, "sed", "-i", "s/^RemoteBindAddress.*/RemoteBindAddress =/", "/etc/firebird/3.0/firebird.conf")
-        lab.server(node).run(["sh", "-c", "cat > /etc/systemd/system/counter.service"], text=container_unit())
-        lab.server(node).run(["sh", "-c", "cat > /etc/containers/containers.conf"], text=CONTAINERS)
-        must(lab, node, "sh", "-c", "tar -c -C / bin/busybox | podman import - counter && systemctl daemon-reload")
-    must(lab, "node1", "systemctl", "restart", "mariadb", "firebird3.0")
-    must(lab, "node1", "mkdir", "-p", "/srv/vm/guest", "/srv/counter/data")
-    lab.server("node1").path("/srv/vm/guest/disk").write_bytes(boot_sector(tmp_path_factory.mktemp("guest")))
-    lab.server("node1").path("/srv/vm/guest/options").write_text(GUEST)
-    must(lab, "node1", "sh", "-c", "echo 0 > /srv/counter/data/n")
-    must(lab, "node1", "systemctl", "start", "farm-vm@guest", "counter")
+        set_up(lab, node)
+    first_data(lab, tmp_path_factory.mktemp("guest"))
     add_module(lab, "mariadb", "mariadb", "")
     add_module(lab, "samba", "samba", "--directory /srv/share")
     add_module(lab, "firebird", "firebird", "--directory /var/lib/firebird/3.0")
     add_module(lab, "vm", "vm", "")
     add_module(lab, "mirror", "counter", "--service counter")
+    add_module(lab, "mirror", "store", f"--service store --port {STORE_PORT}/tcp")
+    table = "CREATE TABLE t (n INT); COMMIT; INSERT INTO t VALUES (0);"
+    firebird(
+        lab, "node1", f"CREATE DATABASE '{FIREBIRD}'; {table} CREATE USER lab PASSWORD 'lab'; GRANT ALL ON t TO lab;"
+    )
     return lab
+
+
+def set_up(lab: Lab, node: str) -> None:
+    """What both servers need: settings, units and the containers' image."""
+    server = lab.server(node)
+    server.run(["sh", "-c", "mkdir -p /srv/share; cat >> /etc/samba/smb.conf; systemctl restart smbd"], text=SHARE)
+    server.path("/etc/mysql/mariadb.conf.d/99-lab.cnf").write_text("[mysqld]\nbind-address = *\nskip-name-resolve\n")
+    must(lab, node, "sed", "-i", "s/^RemoteBindAddress.*/RemoteBindAddress =/", "/etc/firebird/3.0/firebird.conf")
+    server.path("/etc/systemd/system/counter.service").write_text(container_unit())
+    server.path("/etc/systemd/system/store.service").write_text(recipe("modules.md", "system/store.service"))
+    server.path("/etc/containers/containers.conf").write_text(CONTAINERS)
+    must(lab, node, "sh", "-c", "tar -c -C / bin/busybox | podman import - counter && systemctl daemon-reload")
+
+
+def first_data(lab: Lab, folder: Path) -> None:
+    """The applications run on node 1, as they do before anybody thinks of farmd."""
+    server = lab.server("node1")
+    must(lab, "node1", "systemctl", "restart", "mariadb", "firebird3.0")
+    must(lab, "node1", "mariadb", "-e", MARIADB)
+    must(lab, "node1", "mkdir", "-p", "/srv/vm/guest", "/srv/counter/data", "/srv/store/data")
+    server.path("/srv/vm/guest/disk").write_bytes(boot_sector(folder))
+    server.path("/srv/vm/guest/options").write_text(GUEST)
+    server.path("/srv/store/compose.yaml").write_text(compose_file())
+    for name in ("counter/data/n", "store/data/n", "share/n-0"):
+        server.path(f"/srv/{name}").write_text("0\n")
+    must(lab, "node1", "systemctl", "start", "farm-vm@guest", "counter", "store")
 
 
 def container_unit() -> str:
     """The unit that docs/modules.md recommends, for a container that counts in its volume."""
-    text = (Path(__file__).parents[2] / "docs" / "modules.md").read_text()
-    found = re.search(r"# /etc/systemd/system/shop.service.*?```", text, re.DOTALL)
-    assert found is not None
-    unit = found.group().removesuffix("```").replace("shop", "counter")
-    return unit.replace("IMAGE", f"counter /bin/busybox sh -c '{COUNTING.format(port=PAGE_PORT)}'".replace("$", "$$"))
+    unit = recipe("modules.md", "system/shop.service").replace("shop", "counter")
+    script = f"httpd -p {PAGE_PORT} -h /data; {COUNTING}".replace("$", "$$")
+    return unit.replace("IMAGE", f"counter /bin/busybox sh -c '{script}'")
+
+
+def compose_file() -> str:
+    """The file that docs/modules.md recommends: one container counts in the volume, and the other one tells of it."""
+    text = recipe("modules.md", "/srv/store/compose.yaml")
+    web = f"trap exit TERM; httpd -f -p {STORE_PORT} -h /data & wait"
+    for image, script in (("WEB_IMAGE", web), ("WORKER_IMAGE", COUNTING)):
+        command = json.dumps(["/bin/busybox", "sh", "-c", script.replace("$", "$$")])
+        text = text.replace(image, f"counter\n    command: {command}")
+    return text
 
 
 def boot_sector(folder: Path) -> bytes:
@@ -85,29 +138,76 @@ def boot_sector(folder: Path) -> bytes:
     return disk.read_bytes().ljust(1 << 20, b"\0")
 
 
-def test_all_of_them_go_to_the_other_server_when_the_first_loses_its_power(lab: Lab, tmp_path: Path) -> None:
-    must(lab, "node1", "mariadb", "-e", "CREATE DATABASE d; CREATE TABLE d.t (n INT); INSERT INTO d.t VALUES (42)")
+def swap(lab: Lab, node: str) -> None:
+    """Each is handed over in the planned way."""
+    gather(lab, other(node))
+
+
+def pull_cable(lab: Lab, node: str) -> None:
+    """The primary's cable is pulled, and plugged in again."""
+    lab.link_down(node, 0)
+    wait_alone(lab, other(node))
+    lab.link_up(node, 0)
+
+
+def cut_power(lab: Lab, node: str) -> None:
+    """The primary loses its power, and gets it back."""
+    lose_power(lab, node)
+    wait_alone(lab, other(node))
+    get_power(lab, node)
+
+
+def kill_applications(lab: Lab, node: str) -> None:
+    """All processes of the applications are killed."""
+    kill(lab, node, "all", list(UNITS.values()))
+
+
+def kill_mirrors(lab: Lab, node: str) -> None:
+    """The mirrors' processes on the primary are killed."""
+    kill(lab, node, "main", [f"farm-mirror@{name}" for name in UNITS])
+
+
+@pytest.mark.parametrize("harm", [swap, cut_power, pull_cable, kill_applications, kill_mirrors])
+def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: Callable[[Lab, str], None]) -> None:
+    node = primaries(lab)["mariadb"]
+    gather(lab, node)
+    with asking(lab, tmp_path, ASKS) as told:
+        began = time.time()
+        harm(lab, node)
+        go_on(lab, told)
+        now = primaries(lab)
+    report(told, began)
+    assert damaged_files(lab, now["samba"], told) == []
+
+
+def test_a_compose_file_starts_again_when_one_of_its_containers_ends(lab: Lab, tmp_path: Path) -> None:
+    node = primaries(lab)["store"]
+    with asking(lab, tmp_path, {"store": ASKS["store"]}) as (told,):
+        must(lab, node, "podman", "kill", "store_worker_1")
+        _, _, found = told.lines()[0]
+        Farm(lab).wait("the worker counts again", lambda: told.lines()[-1][2] != found, seconds=180)
+
+
+def test_a_standby_of_mariadb_answers(lab: Lab) -> None:
+    assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "module", "drill", "mariadb", "--standby")
+
+
+def test_the_second_server_goes_on_when_the_first_stays_off(lab: Lab, tmp_path: Path) -> None:
+    gather(lab, "node1")
     must(lab, "node1", "sh", "-c", "echo kept > /srv/share/file; sync /srv/share/file")
-    table = "CREATE TABLE t (n INT); COMMIT; INSERT INTO t VALUES (0);"
-    firebird(
-        lab, "node1", f"CREATE DATABASE '{FIREBIRD}'; {table} CREATE USER lab PASSWORD 'lab'; GRANT ALL ON t TO lab;"
-    )
-    assert "databases" in must(lab, "node1", "farmctl", "module", "drill", "mariadb", "--standby")
-
-    with asking(lab, tmp_path, ASKS):
+    with asking(lab, tmp_path, ASKS) as told:
+        began = time.time()
         lose_power(lab, "node1")
-        for name in ("mariadb", "samba", "firebird", "vm", "counter"):
-            wait_listed(lab, "node2", name, "ALONE  Ready")
-
-    assert must(lab, "node2", "mariadb", "-Ne", "SELECT n FROM d.t") == "42\n"
-    assert must(lab, "node2", "cat", "/srv/share/file") == "kept\n"
-    assert b"\xffSMB" in smb_answer(lab) or b"\xfeSMB" in smb_answer(lab)
+        wait_alone(lab, "node2")
+    report(told, began)
+    assert damaged_files(lab, "node2", told) == []
 
 
 def test_a_removed_module_leaves_an_ordinary_directory(lab: Lab) -> None:
-    assert lab.server("node2").run(["ls", "/srv/share"]).stdout == "file\n"
+    before = must(lab, "node2", "ls", "/srv/share")
     must(lab, "node2", "farmctl", "module", "remove", "samba")
     assert "samba" not in must(lab, "node2", "farmctl", "mirror", "status")
+    assert must(lab, "node2", "ls", "/srv/share") == before
     assert must(lab, "node2", "cat", "/srv/share/file") == "kept\n"
     assert must(lab, "node2", "findmnt", "--noheadings", "--output", "FSTYPE", "--target", "/srv/share") == "ext4\n"
 
@@ -126,13 +226,61 @@ def firebird(lab: Lab, node: str, text: str) -> str:
     return done.stdout
 
 
-def smb_answer(lab: Lab) -> bytes:
-    """What the file server says to a client that offers SMB 2 at the VIP."""
-    hello = b"\xffSMB" + b"r" + bytes(27) + b"\0" + (11).to_bytes(2, "little") + b"\2SMB 2.002\0"
-    script = (
-        "import socket,sys; s=socket.create_connection((sys.argv[1],445),10); s.sendall(bytes.fromhex(sys.argv[2]));"
-        "sys.stdout.write(s.recv(4096).hex())"
-    )
-    done = lab.exec("client1", ["python3", "-c", script, str(VIP), (len(hello).to_bytes(4, "big") + hello).hex()])
-    assert done.returncode == 0, done.stderr
-    return bytes.fromhex(done.stdout)
+def state(lab: Lab, node: str, name: str) -> str:
+    """A module's state on a server. Raises FarmError if its farmd does not answer."""
+    module = lab.api(node).module(name).data
+    return f"{module['state']} ({module['readiness']})"
+
+
+def primaries(lab: Lab) -> dict[str, str]:
+    """The node that has each module, when all of them have a secondary that is ready."""
+    found: dict[str, str] = {}
+
+    def is_in_order(name: str) -> bool:
+        nodes = {state(lab, node, name): node for node in PAIR}
+        found[name] = nodes.get("PRIM (Ready)", "")
+        return set(nodes) == {"PRIM (Ready)", "SECOND (Ready)"}
+
+    Farm(lab).wait("each has a primary and a secondary", lambda: all(map(is_in_order, UNITS)), seconds=300)
+    return found
+
+
+def gather(lab: Lab, node: str) -> None:
+    """Hand over to this node what the other one has."""
+    for name, primary in primaries(lab).items():
+        if primary != node:
+            must(lab, primary, "farmctl", "module", "swap", name)
+    assert primaries(lab) == dict.fromkeys(UNITS, node)
+
+
+def wait_alone(lab: Lab, node: str) -> None:
+    """Until this node runs all of them without the other one."""
+    for name in UNITS:
+        wait_listed(lab, node, name, "ALONE  Ready")
+
+
+def kill(lab: Lab, node: str, whom: str, units: list[str]) -> None:
+    """kill -9 of `all` processes of these units, or of the `main` one; returns when systemd has seen them end."""
+
+    def main_pids() -> set[str]:
+        return set(must(lab, node, "systemctl", "show", "--value", "--property=MainPID", *units).split())
+
+    before = main_pids()
+    assert "0" not in before
+    must(lab, node, "systemctl", "kill", f"--kill-whom={whom}", "--signal=KILL", *units)
+    Farm(lab).wait("they have ended", lambda: before.isdisjoint(main_pids()), seconds=60)
+
+
+def damaged_files(lab: Lab, node: str, told: list[Told]) -> list[str]:
+    """Files that Samba has acknowledged, and that do not have what its client wrote."""
+    (samba,) = (one for one in told if one.name == "samba")
+    numbers = [int(line.split()[1]) for line in samba.ledger.read_text().splitlines()]
+    written = {f"n-{number}": "".join(f"{number + line}\n" for line in range(LINES)) for number in numbers}
+    share = lab.server(node).path("/srv/share")
+    return [name for name, text in written.items() if (share / name).read_text() != text]
+
+
+def report(told: list[Told], began: float) -> None:
+    """Print how much each application has told, and its longest silence since then."""
+    for one in told:
+        sys.stdout.write(f"\n{one.name}: {len(one.lines())} answers, {one.pause_s(began):.1f} s without one")
