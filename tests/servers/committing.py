@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A client of PostgreSQL that writes down each commit that was acknowledged to it, and when.
 
-    python committing.py LEDGER ADDRESS SOURCE...
+    python committing.py LEDGER ADDRESS[:PORT] SOURCE...
 
 One connection from each SOURCE inserts (client, 1), (client, 2), ... into the table t, a transaction each. Beside each
 row stands when the server that acknowledged it had started: two servers never have the same.
@@ -28,7 +28,8 @@ _STARTED = "extract(epoch FROM pg_postmaster_start_time())"
 
 
 def _connect(address: str, source: str) -> tuple[socket.socket, BinaryIO]:
-    sock = socket.create_connection((address, PORT), timeout=PATIENCE_S, source_address=(source, 0))
+    host, _, port = address.partition(":")
+    sock = socket.create_connection((host, int(port or PORT)), timeout=PATIENCE_S, source_address=(source, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     words = b"user\0postgres\0database\0postgres\0\0"
     sock.sendall(struct.pack("!II", len(words) + 8, 196608) + words)

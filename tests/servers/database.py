@@ -128,6 +128,11 @@ def wait_listed(lab: Lab, node: str, name: str, said: str) -> None:
 def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:
     """PostgreSQL on node 1 becomes the module `db`, with a copy on node 2."""
     form_farm(lab, package, delivery=delivery)
+    add_database(lab)
+
+
+def add_database(lab: Lab) -> None:
+    """The same in a farm that is there."""
     must(lab, "node1", "sh", "-c", PREPARE)
     must(lab, "node1", "systemctl", "restart", "postgresql@15-main")
     assert sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11") == "CREATE TABLE\n"
@@ -189,7 +194,7 @@ def primary(lab: Lab) -> str:
 
 
 @contextlib.contextmanager
-def committing_clients(lab: Lab, folder: Path) -> Iterator[Commits]:
+def committing_clients(lab: Lab, folder: Path, address: str = str(VIP)) -> Iterator[Commits]:
     """Clients that commit all the time. At the end every row that they were told of must be there, and never may two
     servers have served at once.
     """
@@ -197,7 +202,7 @@ def committing_clients(lab: Lab, folder: Path) -> Iterator[Commits]:
     commits = Commits(ledger)
     sources = [f"10.77.0.{201 + number}" for number in range(4)]
     sql(lab, "TRUNCATE t")
-    script = [sys.executable, str(Path(committing.__file__)), str(ledger), str(VIP), *sources]
+    script = [sys.executable, str(Path(committing.__file__)), str(ledger), address, *sources]
     process = subprocess.Popen(netns.enter(lab.plan.host("client1").namespace, script), start_new_session=True)
     try:
         goes_on(lab, commits)
