@@ -22,7 +22,7 @@ async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -
     """Keep the kernel's list true until cancelled. Without keepers: empty it, and return."""
     folders: dict[str, Path] = {}
     asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
-    told: frozenset[int] | None = None
+    told: set[int] | None = None
     while told is None or keepers:
         for keeper in keepers:
             with suppress(FarmError):  # Without control groups no script runs.
@@ -35,7 +35,7 @@ async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -
             with suppress(OSError):  # It does not run.
                 ids.add(folder.stat().st_ino)
         if ids != told:
-            filter_.fence_applications(told := frozenset(ids))
+            filter_.fence_applications(told := ids)
         await asyncio.sleep(to_next(_LOOK_S))
 
 
