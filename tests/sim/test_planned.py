@@ -345,7 +345,7 @@ def test_a_node_that_was_frozen_waits_for_its_hold_down_too() -> None:
 
 
 @pytest.mark.parametrize("name", [0, 2])
-def test_a_node_that_clients_cannot_reach_hands_over_at_once_and_waits_to_come_back(name: int) -> None:
+def test_a_node_that_clients_cannot_reach_hands_over_and_waits_to_come_back(name: int) -> None:
     world = formed(Farm(3))
     world.service(NodeId(name), False)
     assert darkest_gap_ns(world, SECOND) <= 5 * MS
@@ -365,7 +365,7 @@ def test_a_farm_that_clients_cannot_reach_at_all_stays_as_it_is() -> None:
         world.service(name, False)
     wait(world, 2 * SECOND)
     world.service(N1, True)
-    wait(world, SECOND)
+    wait(world, 2500 * MS)  # The others get as long as the outage has lasted.
     assert status(world, 0).view.members == {N1}, "now one is better than the others"
 
 

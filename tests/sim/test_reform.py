@@ -392,4 +392,8 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
     world.boot(gone)
     wait(world, 10 * SECOND)
     assert [event.text for _, node, event in world.events[seen:] if node in stay and event.type == "lease.lost"] == []
-    assert world.whole()
+    for node in world.hosts:  # A disk with a roll that is not in force would lock its node out.
+        world.power_off(node)
+        world.boot(node)
+        wait(world, 8 * SECOND)
+        assert world.whole()

@@ -32,7 +32,7 @@ def switch_off(world: World, rng: random.Random, off_ms: int, back_ms: dict[Node
 
 
 @pytest.mark.parametrize("carrier", [False, True])
-@pytest.mark.parametrize(("off_ms", "gap_ms"), [(450, 0), (800, 10), (800, 150), (4000, 2000)])
+@pytest.mark.parametrize(("off_ms", "gap_ms"), [(150, 0), (250, 0), (450, 0), (800, 10), (800, 150), (4000, 2000)])
 def test_no_node_is_given_up(carrier: bool, off_ms: int, gap_ms: int) -> None:
     for seed in range(4):
         rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
@@ -50,3 +50,26 @@ def test_a_node_whose_port_stays_down_is_given_up_after_three_seconds() -> None:
     wait(world, 23 * SECOND + 600 * MS)
     assert status(world, 0).view.members == set(NODES[:2])
     assert world.served() == 1
+
+
+@pytest.mark.parametrize("gap_ms", [0, 150])
+def test_no_node_is_given_up_when_the_service_switch_reboots_and_a_second_network_works(gap_ms: int) -> None:
+    for seed in range(4):
+        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+        for at, node in enumerate(rng.sample(NODES, 3)):
+            world.at(world.now_ns + rng.randrange(100 * MS), world.service, node, False)
+            world.at(world.now_ns + (2000 + at * gap_ms) * MS + rng.randrange(100 * MS), world.service, node, True)
+        for _ in range(50):
+            wait(world, 100 * MS)
+            assert status(world, 0).view.members == set(NODES), seed
+
+
+def test_a_link_that_flaps_keeps_no_dead_node_in_the_view() -> None:
+    world = formed(Farm(3, timing=TIMINGS["default"]))
+    world.power_off(NODES[2])
+    for _ in range(2):
+        world.network.cut = {(NODES[0], NODES[1]), (NODES[1], NODES[0])}
+        wait(world, 3 * SECOND)
+        world.network.cut = set()
+        wait(world, 2500 * MS)
+    assert status(world, 0).view.members == set(NODES[:2])

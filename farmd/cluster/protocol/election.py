@@ -35,8 +35,6 @@ _PATIENCE = 3
 _CALM_PATIENCE_NS = 600_000_000_000
 """How long it waits while all is well: every farmd may be starting, and a node without the roll delays all leases. An
 engine that has lost its farmd for good leaves the farm long before."""
-_SWITCH_NS = 3_000_000_000
-"""The ports of a switch that reboots come back within this time of each other."""
 
 
 class Stage(Enum):
@@ -75,8 +73,6 @@ class Election:
         """Voters that refuse our roll, with the rolls on their disks."""
         self._latest = NO_BALLOT
         """The newest roll on any disk that we heard of."""
-        self._cut_off_ns: int | None = FAR_NS
-        """Since when this voter hears no majority; None: it hears one. FAR_NS: it never has."""
         self._blocked = False
         """Without the refusing voters there was no quorum."""
 
@@ -86,7 +82,9 @@ class Election:
         """Take the next step of a change, if one is needed."""
         state = self._state
         self.wake_ns = FAR_NS
-        if not self._has_majority(now_ns):
+        has_majority = state.hears_majority(now_ns)
+        state.patience.note(state, now_ns, has_majority=has_majority)
+        if not has_majority:
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             return
         if self.stage is Stage.PROPOSING:
@@ -118,17 +116,6 @@ class Election:
         if self.stage is Stage.IDLE:
             self._ask(now_ns, wishes)
         self._count(now_ns, wishes)
-
-    def _has_majority(self, now_ns: int) -> bool:
-        """Whether this voter hears one. If all were cut off, the last member gets a little time to be back, too."""
-        state, since_ns = self._state, self._cut_off_ns
-        if not state.hears_majority(now_ns):
-            self._cut_off_ns = now_ns if since_ns is None else since_ns
-            return False
-        if since_ns is not None and since_ns != FAR_NS:
-            state.patient_until_ns = now_ns + max(state.promise_ns, min(now_ns - since_ns, _SWITCH_NS))
-        self._cut_off_ns = None
-        return True
 
     def _needed(self, now_ns: int, wishes: Wishes) -> bool:
         """Something about the adopted view should change, as far as can be told without asking."""
@@ -246,7 +233,8 @@ class Election:
         state.know(reply.highest)
         if reply.roll is not None:
             self._latest = max(self._latest, reply.roll.since)
-            if reply.roll == self._roll or state.roll.covers(reply.roll):  # Who wrote what we ask for refuses nothing.
+            # A disk that wrote what we ask for refuses nothing. If it had a stray roll, ours must still be proposed.
+            if state.roll.covers(reply.roll) or (reply.roll == self._roll and sender not in self._refusers):
                 self._refusers.pop(sender, None)
             else:
                 self._refusers[sender] = reply.roll

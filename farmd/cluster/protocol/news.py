@@ -42,6 +42,7 @@ def _gone(state: State, now_ns: int, node: NodeId) -> None:
     state.hold_down.failed(now_ns, node)
     if peer is not None:
         peer.failed = True
+        peer.steady_ns = now_ns  # A node may fail while it is heard: its hold-down begins now all the same.
         if peer.heard_ns != NEVER_NS:
             state.failed_heard_ns = min(peer.heard_ns, state.failed_heard_ns or peer.heard_ns)
     unfit = state.unfit if peer is None else peer.last is not None and peer.last.unfit

@@ -138,7 +138,7 @@ def _lacks(state: State, node: NodeId, config_id: ConfigId) -> bool:
 
 def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[NodeId]:
     """Without those that clients cannot reach; if they can reach nobody, leaving anybody out would gain nothing."""
-    unfit = state.unfit_nodes() if now_ns >= state.patient_until_ns else frozenset()
+    unfit = state.unfit_nodes() if state.patience.believes_unfit(now_ns) else frozenset()
     return members - unfit or members if unfit else members
 
 
@@ -174,7 +174,7 @@ def next_suspicion_ns(state: State) -> int:
 
 def _suspect_ns(state: State, node: NodeId) -> int:
     """From when on this voter would give `node` up."""
-    return NEVER_NS if state.peers[node].left else max(_silent_ns(state, node), state.patient_until_ns)
+    return NEVER_NS if state.peers[node].left else max(_silent_ns(state, node), state.patience.silent_ns)
 
 
 def _silent_ns(state: State, node: NodeId) -> int:

@@ -12,6 +12,7 @@ from farmd.cluster.protocol.fitness import Fitness
 from farmd.cluster.protocol.holddown import HoldDown
 from farmd.cluster.protocol.leases import Lease, Promises
 from farmd.cluster.protocol.messages import Propose, Start
+from farmd.cluster.protocol.patience import SwitchPatience
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.requests import RequestId
 from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS, Settings
@@ -105,8 +106,7 @@ class State:
     reserved: Ballot = NO_BALLOT
     """The highest ballot that this voter agreed to or adopted."""
     top_counter: int = 0
-    patient_until_ns: int = NEVER_NS
-    """Until then this voter gives no member up: it has only just got its majority back."""
+    patience: SwitchPatience = field(default_factory=SwitchPatience)
 
     # Serving.
     planes: tuple[Planes, ...] = field(init=False)
