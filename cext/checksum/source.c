@@ -337,7 +337,8 @@ static int converse(struct source *source)
 		case FRAME_PROBE:
 			source->run.progress->phase = 2;
 			if (!source->started || accept_request(source, &frame))
-				return run_fail(&source->run, EPROTO, "the target asked before the comparison had started");
+				return run_fail(&source->run, EPROTO,
+						"the target asked before the comparison had started");
 			break;
 		case FRAME_COMMIT:
 			source->run.progress->phase = 3;

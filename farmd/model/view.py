@@ -97,10 +97,13 @@ class Roll:
         kept = tuple(voters for voters in self.lists if voters not in more)
         return Roll(ballot, (*kept, *dict.fromkeys(more)), self.settled)
 
-    def covering(self, ballot: Ballot, others: Iterable[Roll]) -> Roll:
-        """With the lists of `others` before its own, so that disks with one of these can take it."""
-        more = (voters for roll in others for voters in roll.lists if voters not in self.lists)
-        return Roll(ballot, (*dict.fromkeys(more), *self.lists), self.settled)
+    def covering(self, ballot: Ballot, others: Iterable[Roll], target: Voters) -> Roll:
+        """With the lists of `others` too, so that disks with one of these can take it.
+
+        The last list is `target` if any of them has that, else the same as before.
+        """
+        lists = dict.fromkeys(voters for roll in (self, *others) for voters in roll.lists)
+        return Roll(ballot, tuple(lists), self.settled).adding(ballot, target if target in lists else self.lists[-1])
 
     def ended(self, ballot: Ballot) -> Roll:
         """Only the newest list is left. A lease must have been granted under this roll."""

@@ -9,14 +9,14 @@ from bench.simulate import caught
 from tests.sim.mutants import Mutant, mutated
 
 CATCHING_SEEDS = {
-    Mutant.NO_PROMISE: 2,
-    Mutant.LEASE_FROM_ACK: 40,
-    Mutant.NO_RESIDUAL_WAIT: 43,
-    Mutant.BALLOT_REUSE: 1,
+    Mutant.NO_PROMISE: 12,
+    Mutant.LEASE_FROM_ACK: 6,
+    Mutant.NO_RESIDUAL_WAIT: 20,
+    Mutant.BALLOT_REUSE: 3,
     Mutant.NO_RESTART_WAIT: 0,
     Mutant.EXTEND_BEFORE_START: 0,
-    Mutant.OPEN_BEFORE_LEASE: 19,
-    Mutant.PROMISE_BEFORE_RELEASE: 95,
+    Mutant.OPEN_BEFORE_LEASE: 35,
+    Mutant.PROMISE_BEFORE_RELEASE: 2,
     Mutant.NO_TWO_WAY: 0,
 }
 

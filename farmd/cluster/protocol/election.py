@@ -211,7 +211,7 @@ class Election:
         proven = base == state.view.roll and state.proven == base.since
         if strays:  # Their rolls never came into force; they give them up for a newer one that did.
             if any(roll.since > base.since for roll in strays):
-                return base.covering(ballot, strays)
+                return base.covering(ballot, strays, target)
             return self._ended(base) if proven else base
         if base.lists[-1] != target:
             # A node that has our view has a disk that is not empty, and can found no other farm.
