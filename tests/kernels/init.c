@@ -74,6 +74,7 @@ static void mount_all(void)
 	put("proc", "/tree/proc", "proc", 0, NULL);
 	put("sys", "/tree/sys", "sysfs", 0, NULL);
 	put("bpf", "/tree/sys/fs/bpf", "bpf", 0, NULL);
+	put("cgroup", "/tree/sys/fs/cgroup", "cgroup2", 0, NULL);
 	put("run", "/tree/run", "tmpfs", 0, NULL);
 }
 
