@@ -532,7 +532,7 @@ def test_a_file_that_the_target_does_not_have_is_a_lie(pair: LogPair) -> None:
     pair.part()
     poke(made[3], 5, b"changed")
     (pair.copy / made[3].relative_to(pair.mount)).unlink()
-    with pytest.raises(AssertionError, match="the target does not have it"):
+    with pytest.raises(AssertionError, match="the peer lacks it"):
         pair.fail_back()
 
 

@@ -69,7 +69,7 @@ def test_pins_are_for_root_only(rig: Rig) -> None:
     assert rig.pin_dir.stat().st_mode & 0o077 == 0
     assert {path.name for path in rig.pin_dir.iterdir()} == {
         *("active", "tables", "planes", "routes", "macs", "lease", "counters", "fragments"),
-        *("syns", "notes", "connections", "guard", "alarms", "watch", "samples", "sessions"),
+        *("syns", "notes", "connections", "fenced", "guard", "alarms", "watch", "samples", "sessions"),
         *("filter", "explain", "renew", "replay", "fence"),
         "image",
         f"link-{rig.facts.ifindex}",

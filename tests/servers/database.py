@@ -249,8 +249,9 @@ def asking_on(lab: Lab, address: str, text: str) -> Iterator[Callable[[], int]]:
 @contextlib.contextmanager
 def under_pgbench(lab: Lab) -> Iterator[None]:
     """pgbench with four clients, which begins anew whenever it has lost its connections."""
-    pgbench = f"pgbench -h {VIP} -U postgres"
-    assert lab.exec("client1", [*pgbench.split(), "--initialize", "--scale=4"]).returncode == 0
+    pgbench = f"pgbench -h {VIP} -U postgres postgres"
+    made = lab.exec("client1", [*pgbench.split(), "--initialize", "--scale=4"])
+    assert made.returncode == 0, made.stderr
     with _client(lab, f"while :; do {pgbench} --no-vacuum --client=4 --time=3600; sleep .2; done", subprocess.DEVNULL):
         yield
 

@@ -35,7 +35,7 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.placement import Placed
 from farmd.model.planes import CLOSED
-from farmd.model.view import ConfigId, Roll, weights_table
+from farmd.model.view import NO_CONFIG, ConfigId, Roll, weights_table
 from tests.sim.host import Clock, Host, Service
 from tests.sim.wiring import Wiring
 
@@ -221,9 +221,13 @@ class World:
         return True
 
     def inherit(self, host: Host, boots: int, handover: str) -> None:
-        """The heir begins, if nobody else has."""
+        """The heir begins, if nobody else has.
+
+        An heir fails that has no file for the filter's tables, and the daemon starts an engine that knows nothing.
+        """
         if host.boots == boots and host.node is None:
-            self.boot(host.id, Handover(json.loads(handover)))
+            last_word = Handover(json.loads(handover))
+            self.boot(host.id, last_word if last_word["tables"] in (NO_CONFIG, *host.files) else None)
 
     def give(self, name: NodeId, settings: Settings) -> None:
         """A new farm.toml is on a server's disk. Its daemon writes the tables, then tells the engine."""
