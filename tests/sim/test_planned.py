@@ -3,16 +3,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import permutations
 
 import pytest
 
 from farmd.cluster.protocol.commands import EventType
 from farmd.cluster.protocol.requests import Drain, Leave, Ready, SetWeight
+from farmd.cluster.protocol.serving import planes_under
 from farmd.cluster.protocol.settings import Orders
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
 from farmd.model.nodes import MemberState, NodeId
+from farmd.model.planes import Planes
+from farmd.model.view import ConfigId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
+from tests.sim.host import Service
 from tests.sim.world import MS, SECOND, Farm, World
 
 N0, N1, N2, N3 = map(NodeId, range(4))
@@ -438,3 +443,13 @@ def test_what_a_person_orders_without_a_majority_is_done_when_there_is_one() -> 
         world.boot(node)
     wait(world, 8 * SECOND)
     assert status(world, 0).view.drained == {N1}
+
+
+def test_a_node_holds_no_connections_of_a_database_that_it_never_served() -> None:
+    """A new configuration closes the group anew. The database's old server may not have adopted it yet."""
+    world = formed(Farm(3, fenced=True))
+    node = world.hosts[N1].node
+    assert node is not None
+    state, before = node._state, status(world, 1).planes[0].claims
+    world.file = replace(world.file, id=ConfigId(2), services=(Service(0, 77), *world.file.services[1:]))
+    assert planes_under(state, world.settings(N1))[0] == Planes(held=before)

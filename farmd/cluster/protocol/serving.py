@@ -134,7 +134,11 @@ def planes_under(state: State, config: Settings | None) -> tuple[Planes, ...]:
     used = any(planes.claims for planes in now)
     groups = len(config.groups)
     planes = (now + (CLOSED,) * groups)[:groups]
-    return tuple(closed_anew(used) if group in moved else each for group, each in enumerate(planes))
+    kept = [closed_anew(used) if group in moved else each for group, each in enumerate(planes)]
+    had = dict(zip(state.tables.groups, now, strict=False)) if state.tables is not None else {}
+    for group in config.fenced.intersection(moved):  # Another node may still serve a database that this one never had.
+        kept[group] = Planes(held=had.get(config.groups[group], CLOSED).claims)
+    return tuple(kept)
 
 
 def _is_used(state: State, config: Settings) -> bool:
