@@ -18,7 +18,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId, Roll, roll_of_one
 from tests.sim import reform
-from tests.sim.calm import formed, status, told, wait
+from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.forgotten import forgotten_clients, forgotten_roll, forgotten_voters
 from tests.sim.host import Host, Service
 from tests.sim.reform_mutants import Mutant, mutated
@@ -397,3 +397,46 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
         world.boot(node)
         wait(world, 8 * SECOND)
         assert world.whole()
+
+
+def write_the_next_roll(world: World, *nodes: int) -> None:
+    """A proposer had these disks write a roll with one more list, and then made no view with it."""
+    view = status(world, 0).view
+    roll = view.roll.adding(view.ballot._replace(counter=view.ballot.counter + 1), world.nodes - {NodeId(2)})
+    for host in (world.hosts[NodeId(node)] for node in nodes):
+        host.roll = roll
+        if host.node is not None:
+            world.written(host, host.node, roll)
+
+
+def test_a_server_whose_disk_has_the_next_roll_gets_no_clients_before_it_can_serve_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its restart took the view with the present roll from it. Slow disks delay the next roll."""
+    world = formed(Farm(5))
+    written, until_ns = world.written, world.now_ns + 8 * SECOND
+    world.power_off(NodeId(4))
+    write_the_next_roll(world, 0, 4)
+    monkeypatch.setattr(world, "written", lambda *write: world.at(max(until_ns, world.now_ns), written, *write))
+    world.boot(NodeId(4))
+    wait(world, 2 * SECOND)
+    assert darkest_gap_ns(world, 5 * SECOND, 10 * MS) == 0
+    wait(world, 5 * SECOND)
+    assert world.whole()
+
+
+def test_a_farm_comes_back_whose_majority_restarted_with_the_next_roll() -> None:
+    """The last node has a view that never started. That view's roll has no majority any more."""
+    world = formed(Farm(3))
+    last = world.hosts[NodeId(0)]
+    assert last.node is not None
+    world.request(last.id, Drain(NodeId(1)))
+    while last.node._state.started:
+        wait(world, MS // 100)
+    for node in names(1, 2):
+        world.power_off(node)
+    write_the_next_roll(world, 0, 1, 2)
+    for node in names(1, 2):
+        world.boot(node)
+    wait(world, 5 * SECOND)
+    assert world.served() == 1

@@ -205,7 +205,7 @@ class Election:
             return base
         # Not together with buckets that move: these would be dark until all disks have written.
         if not state.started or not is_calm(state, now_ns) or next_view(state, now_ns, wishes, None).changes(state):
-            return base if self._blocked else state.present_roll
+            return base if self._blocked else state.quickest_roll(now_ns)
         if asked.since == ballot and asked != base and asked in self._refusers.values():
             return asked  # Some disk has it. Another question would begin anew with the slow ones, again and again.
         proven = base == state.view.roll and state.proven == base.since
@@ -231,6 +231,7 @@ class Election:
         """A voter answered our question, or refused our proposal."""
         state = self._state
         state.know(reply.highest)
+        state.peers[sender].disk = reply.roll
         if reply.roll is not None:
             self._latest = max(self._latest, reply.roll.since)
             # A disk that wrote what we ask for refuses nothing. If it had a stray roll, ours must still be proposed.

@@ -79,8 +79,8 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
 
 
 def is_calm(state: State, now_ns: int) -> bool:
-    """Every member was heard just now."""
-    return not any(_quiet(state, now_ns, node) for node in state.view.members)
+    """Every member was heard just now, and none is about to be given up."""
+    return next_suspicion_ns(state) > now_ns and not any(_quiet(state, now_ns, node) for node in state.view.members)
 
 
 def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> View:
@@ -255,7 +255,8 @@ def _joiners(
         peer = state.peers[node]
         if peer.last is None or peer.left or peer.last.leaving or not state.alive(now_ns, node):
             continue
-        if (serving and peer.last.unfit) or not state.has(node, config_id):
+        # A node that refuses the roll would get buckets and never open them. It comes in after the next roll.
+        if (serving and (peer.last.unfit or peer.refuses(state.view.roll))) or not state.has(node, config_id):
             continue
         # Two that serve alone serve everything twice: the sooner they share, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.cluster.protocol.messages import Heard, Heartbeat
 from farmd.cluster.protocol.settings import NEVER_NS
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot
+from farmd.model.view import NO_BALLOT, Ballot, Roll
 
 _SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
 """How long a silent peer is looked for, and how long it is sent to on both ways then."""
@@ -36,6 +36,8 @@ class Peer:
     """The newest of its heartbeats that we stand by as a voter, and under which view (rule 2)."""
     idle_ns: int = NEVER_NS
     """Since when it has said, under our view, that it holds no lease; NEVER_NS while that is not so."""
+    disk: Roll | None = None
+    """The roll on its disk, as it last told a proposer here."""
     gone_boot: BootId | None = None
     """The incarnation that said goodbye."""
     failed: bool = False
@@ -69,6 +71,10 @@ class Peer:
     def proposes(self) -> bool:
         """It says that it may propose."""
         return self.last is not None and self.last.proposes
+
+    def refuses(self, roll: Roll) -> bool:
+        """It can adopt no view with `roll`: its disk has another one, and it has lost its view with this one."""
+        return self.disk is not None and self.ballot < roll.since and not roll.covers(self.disk)
 
     def accept(self, now_ns: int, heartbeat: Heartbeat) -> bool:
         """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left."""

@@ -288,6 +288,12 @@ class State:
             return self.roll
         return self.view.roll if self.view.roll.since > NO_BALLOT < self.view.ballot else self.roll
 
+    def quickest_roll(self, now_ns: int) -> Roll:
+        """`present_roll`, unless too few voters can agree to it. A voter that restarted knows only its disk's roll."""
+        present = self.present_roll
+        able = {node for node in present.voters if self.alive(now_ns, node) and not self.peers[node].refuses(present)}
+        return present if present.quorum(able) else self.roll
+
     def has_roll(self, roll: Roll) -> bool:
         """A view with this roll can be adopted at once. The adopted view's stays good when the disk has a newer one."""
         if self.disk is None:  # Who has served alone has a view, but nothing on its disk.
