@@ -256,8 +256,9 @@ class TakeoverMachine:
         return is_alone and seen.copy.role is CopyRole.IDLE and bool(may_not)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state for people, from that of its application here."""
-        if state is ModuleState.PRIM and self.state is PairState.ALONE:
+        """The module's state for people, from that of its application here. PRIM: both copies are in sync."""
+        is_primary = self.state in (PairState.ALONE, PairState.FENCED, PairState.HANDING)
+        if state is ModuleState.PRIM and is_primary and self._in_sync_since_s is None:
             return ModuleState.ALONE, readiness
         if state is ModuleState.WAIT and self.state is PairState.SECOND:
             return ModuleState.SECOND, Readiness.TRANSIENT if self.why else Readiness.READY

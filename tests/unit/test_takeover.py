@@ -6,6 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+import pytest
+
 from farmd.daemon import keptprocess
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
 from farmd.modules.takeover import (
@@ -374,6 +376,15 @@ def test_behind_a_balancer_the_application_ends_without_a_lease() -> None:
     assert node.after(UNFENCED_S) == [False]
     assert node.after(1, runs=False) == [False]
     assert node.after(1, in_view=True) == [True]
+
+
+@pytest.mark.parametrize("in_sync", [False, True])
+def test_a_primary_between_two_views_says_prim_only_if_the_other_copy_is_in_sync(in_sync: bool) -> None:
+    """People and scripts wait for PRIM before they switch this server off."""
+    node = Node()
+    node.look(replace(SERVES, in_sync=in_sync), in_view=False)
+    state, _ = node.machine.standing(ModuleState.PRIM, Readiness.READY)
+    assert state is (ModuleState.PRIM if in_sync else ModuleState.ALONE)
 
 
 def test_people_see_safekits_states() -> None:
