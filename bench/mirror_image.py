@@ -25,7 +25,7 @@ from pathlib import Path
 
 from bench.mirror_places import disk
 from bench.report import publish, table
-from farmd.base.durable import sync_file_system
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.image import FILE, Image, make
 from tests.mirror.pair import Pair
 from tests.mirror.trees import differences

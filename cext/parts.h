@@ -45,6 +45,43 @@ static inline int part_open(int root, const char *name)
 	return open_beneath(root, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW, 0);
 }
 
+static inline int open_in_mount(int root, const char *path, int flags)
+{
+	return open_beneath(root, *path ? path : ".", flags, RESOLVE_NO_XDEV);
+}
+
+// From the root of several directories the first step enters the mount of one of them.
+static inline int open_in_part(int root, const char *path, int flags)
+{
+	const char *rest = strchr(path, '/');
+	size_t length = rest ? (size_t)(rest - path) : strlen(path);
+	char name[PART_NAME_ROOM];
+
+	if (length >= sizeof(name)) {
+		errno = ENOENT;
+		return -1;
+	}
+	memcpy(name, path, length);
+	name[length] = 0;
+	AUTO_CLOSE int part = part_open(root, name);
+
+	return part < 0 ? -1 : open_in_mount(part, rest ? rest + 1 : "", flags);
+}
+
+// Opens `path` below `root`, which is a single directory or a root over several; "" is `root` itself. The checksum
+// engine and Python (mirror/beneath.c) open every path by this function. -1 and errno.
+static inline int open_below(int root, const char *path, int flags)
+{
+	int fd = open_in_mount(root, path, flags);
+
+	if (fd >= 0 || errno != EXDEV)
+		return fd;
+	if (has_parts(root))
+		return open_in_part(root, path, flags);
+	errno = EXDEV;
+	return -1;
+}
+
 static inline void parts_close(struct parts *parts)
 {
 	for (int i = 1; i <= parts->count; i++)

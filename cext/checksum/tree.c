@@ -13,47 +13,12 @@
 #include "../bulk.h"
 #include "tree.h"
 
-static int open_at(int root, const char *path, int flags)
-{
-	return open_beneath(root, *path ? path : ".", flags, RESOLVE_NO_XDEV);
-}
-
-// From the root of several directories the first step enters the mount of one of them.
-static int open_in_part(int root, const char *path, int flags)
-{
-	const char *rest = strchr(path, '/');
-	size_t length = rest ? (size_t)(rest - path) : strlen(path);
-	char name[PART_NAME_ROOM];
-
-	if (length >= sizeof(name)) {
-		errno = ENOENT;
-		return -1;
-	}
-	memcpy(name, path, length);
-	name[length] = 0;
-	AUTO_CLOSE int part = part_open(root, name);
-
-	return part < 0 ? -1 : open_at(part, rest ? rest + 1 : "", flags);
-}
-
-static int open_path(int root, const char *path, int flags)
-{
-	int fd = open_at(root, path, flags);
-
-	if (fd >= 0 || errno != EXDEV)
-		return fd;
-	if (has_parts(root))
-		return open_in_part(root, path, flags);
-	errno = EXDEV;
-	return -1;
-}
-
 // Opens without a new access time, which only the file's owner and root may do; for others it opens normally.
 static int open_quietly(int root, const char *path, int flags)
 {
-	int fd = open_path(root, path, flags | O_NOATIME);
+	int fd = open_below(root, path, flags | O_NOATIME);
 
-	return fd < 0 && errno == EPERM ? open_path(root, path, flags) : fd;
+	return fd < 0 && errno == EPERM ? open_below(root, path, flags) : fd;
 }
 
 int tree_open_folder(int root, const char *folder)
@@ -66,7 +31,7 @@ int tree_open_file(int root, const char *path, int flags)
 	if ((flags & O_ACCMODE) == O_RDONLY && !(flags & O_PATH))
 		return open_quietly(root, path, flags | O_NOFOLLOW | O_NONBLOCK);
 	// O_NONBLOCK: a file may have become a FIFO meanwhile. openat2 refuses it together with O_PATH.
-	return open_path(root, path, flags | O_NOFOLLOW | (flags & O_PATH ? 0 : O_NONBLOCK));
+	return open_below(root, path, flags | O_NOFOLLOW | (flags & O_PATH ? 0 : O_NONBLOCK));
 }
 
 int tree_stat(int folder, const char *name, struct entry *entry)

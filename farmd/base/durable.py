@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes that are on the disk when the call returns, so that a power loss cannot take them (man 2 fsync, syncfs)."""
+"""Writes that are on the disk when the call returns, so that a power loss cannot take them (man 2 fsync)."""
 
 from __future__ import annotations
 
@@ -10,13 +10,6 @@ from farmd.base import handles, libc
 
 _HERE, _EXCHANGE = -100, 2
 """AT_FDCWD and RENAME_EXCHANGE."""
-
-
-def sync_file_system(fd: int) -> None:
-    """syncfs(2): what was written to the file system of `fd`, or to those of its parts, is durable. Raises OSError."""
-    for name in handles.parts(fd) or [b"."]:
-        with handles.scoped(handles.open_part(fd, name)) as part:
-            libc.call("syncfs", part)
 
 
 def sync_folder(folder: Path) -> None:

@@ -19,9 +19,9 @@ from typing import Any
 
 import pytest
 
-from farmd.base import handles
 from farmd.mirror.changelog import journalfile
 from farmd.mirror.changelog.zones import Bitmap, Mark, ZoneKind, zone_of_name
+from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import mutated
@@ -378,7 +378,7 @@ def test_a_path_of_the_targets_log_that_leads_through_a_symlink_now(pair: LogPai
     (pair.mount / "sub").rename(pair.mount / "kept")
     (pair.mount / "sub").symlink_to("kept")
     fd = os.open(pair.copy / "sub", os.O_RDONLY)
-    zone = zone_of_name(handles.of(fd), b"file")
+    zone = zone_of_name(beneath.handle_of(fd), b"file")
     os.close(fd)
     pair.fail_back(Bitmap({zone: Mark(zone, 0, compare=True)}))
     assert pair.differences() == []

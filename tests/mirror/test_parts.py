@@ -15,10 +15,11 @@ from typing import Any
 
 import pytest
 
-from farmd.base import handles, libc
-from farmd.base.durable import sync_file_system
+from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.mirror.changelog.inodepaths import InodePaths, Unfindable
+from farmd.mirror.datapath import beneath
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernelmounts import BindMounts, layers
 from farmd.mirror.datapath.native import excludes
@@ -57,8 +58,8 @@ def test_it_holds_the_directories_and_nobody_can_write_it(disks: list[Path]) -> 
     before = Path("/proc/self/mountinfo").read_text()
     root = _composed(*disks)
     assert Path("/proc/self/mountinfo").read_text() == before, "it must be mounted nowhere"
-    assert handles.has_parts(root)
-    assert handles.parts(root) == [b"data", b"wal"]
+    assert beneath.has_parts(root)
+    assert beneath.parts(root) == [b"data", b"wal"]
     calls: list[Callable[[], None]] = [
         lambda: os.mkdir("new", dir_fd=root),
         lambda: os.utime(root),
@@ -79,11 +80,11 @@ def test_a_directory_alone_is_no_such_root_even_if_it_is_read_only(tmp_path: Pat
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "x", tmp_path], check=True)
     try:
         fd = os.open(tmp_path, os.O_RDONLY)
-        assert not handles.has_parts(fd)
+        assert not beneath.has_parts(fd)
         os.mkdir(tmp_path / "below")
         subprocess.run(["mount", "-t", "tmpfs", "x", tmp_path / "below"], check=True)
         with pytest.raises(OSError, match="cross-device"):
-            handles.open_below(fd, b"below", os.O_PATH)
+            beneath.open_below(fd, b"below", os.O_PATH)
         os.close(fd)
     finally:
         subprocess.run(["umount", "-R", tmp_path], check=True)
@@ -98,10 +99,10 @@ def test_inodes_are_found_by_handle_and_by_name_in_their_directory(disks: list[P
     found = {}
     for name in (b"data", b"wal"):
         path = name + b"/sub/file"
-        fd = handles.open_below(root, path, os.O_RDONLY)
-        part = handles.part_of(root, path)
-        handle = found[name] = handles.of(fd, part)
-        again = handles.open_by(root, handle, os.O_RDONLY)
+        fd = beneath.open_below(root, path, os.O_RDONLY)
+        part = beneath.part_of(root, path)
+        handle = found[name] = beneath.handle_of(fd, part)
+        again = beneath.open_by_handle(root, handle, os.O_RDONLY)
         assert os.read(again, 100) == name
         at = InodePaths(root, {}).inode(handle)
         assert at is not None
@@ -109,12 +110,12 @@ def test_inodes_are_found_by_handle_and_by_name_in_their_directory(disks: list[P
         for each in (fd, again, at.fd):
             os.close(each)
     assert found[b"data"] != found[b"wal"]
-    outside = handles.open_below(root, b"wal", os.O_PATH)
+    outside = beneath.open_below(root, b"wal", os.O_PATH)
     with suppress(Unfindable):
-        assert InodePaths(root, {}).folder(handles.of(outside, 2)) == b"wal"
+        assert InodePaths(root, {}).folder(beneath.handle_of(outside, 2)) == b"wal"
     os.close(outside)
     with pytest.raises(OSError, match="cross-device"):
-        handles.open_below(root, b"wal/../data", os.O_PATH)
+        beneath.open_below(root, b"wal/../data", os.O_PATH)
     os.close(root)
 
 
@@ -124,7 +125,7 @@ def test_what_is_mounted_below_a_directory_is_not_entered(disks: list[Path]) -> 
     subprocess.run(["mount", "-t", "tmpfs", "x", disks[0] / "below"], check=True)
     try:
         (disks[0] / "below/foreign").touch()
-        fd = handles.open_below(root, b"wal/below", os.O_RDONLY)
+        fd = beneath.open_below(root, b"wal/below", os.O_RDONLY)
         assert os.listdir(fd) == []
         os.close(fd)
     finally:

@@ -275,14 +275,14 @@ def test_what_it_may_do_it_does(target: Target) -> None:
 # Runs the target's own code with its checks taken away, and hands it what a lying primary sends.
 UNCHECKED = """
 import errno, json, os, socket, sys
-from farmd.base import handles
+from farmd.mirror.datapath import beneath
 from farmd.mirror.resync import logtarget
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.resync.frames import FrameSocket
 
 root, records, caged = int(sys.argv[1]), int(sys.argv[2]), sys.argv[4] == "caged"
 logtarget.path_from = lambda text, *, root=False: bytes.fromhex(text)
-handles.open_below = lambda at, path, flags: os.open(path or b".", flags, dir_fd=at)
+beneath.open_below = lambda at, path, flags: os.open(path or b".", flags, dir_fd=at)
 if caged:
     confine(root, records)
 told = {}

@@ -16,12 +16,12 @@ from typing import Any, cast
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.base.handles import pack
 from farmd.mirror.changelog import journal, logkeeper
 from farmd.mirror.changelog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.changelog.journal import BLOCK_BYTES, JournalDamaged
 from farmd.mirror.changelog.journalfile import HALF_BYTES, JournalFile, clear, load
 from farmd.mirror.changelog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Zone, ZoneKind, zone_of_name
+from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
 
 MIRROR = bytes(range(16))

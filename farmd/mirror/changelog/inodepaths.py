@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from farmd.base import handles
 from farmd.mirror.changelog.zones import Place, Zone, ZoneKind
+from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""
@@ -110,7 +111,7 @@ class InodePaths:
 
     def _leads_to(self, path: bytes, st: os.stat_result) -> bool:
         try:
-            with handles.scoped(handles.open_below(self._root, path, os.O_PATH)) as fd:
+            with handles.scoped(beneath.open_below(self._root, path, os.O_PATH)) as fd:
                 return os.path.samestat(os.fstat(fd), st)
         except OSError:
             return False
@@ -126,8 +127,8 @@ def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool
     numbers, missing = set(there.values()), set(there)
     paths: set[bytes] = set()
     for path in _paths_of_inodes(root, numbers, skips) if numbers else ():
-        with handles.opened(root, path, os.O_PATH, also=_ELSEWHERE) as fd:
-            if fd is not None and (handle := handles.of(fd, handles.part_of(root, path))) in wanted:
+        with beneath.opened(root, path, os.O_PATH, also=_ELSEWHERE) as fd:
+            if fd is not None and (handle := beneath.handle_of(fd, beneath.part_of(root, path))) in wanted:
                 paths.add(path)
                 missing.discard(handle)
     return paths, {handle for handle in missing if _stat(root, handle) is not None}
@@ -135,8 +136,8 @@ def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool
 
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
     """None if the inode is gone."""
-    with handles.UnlessGone(errno.ESTALE):
-        return handles.open_by(root, handle, flags)
+    with beneath.UnlessGone(errno.ESTALE):
+        return beneath.open_by_handle(root, handle, flags)
     return None
 
 
@@ -154,7 +155,7 @@ def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes
     folders = [b""]
     while folders:
         folder = folders.pop()
-        with handles.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
+        with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
             if fd is None:
                 continue
             with os.scandir(fd) as entries:

@@ -12,12 +12,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base import handles
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.handles import scoped
 from farmd.config import mirrorfile
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernelmounts import layers, remove_dead, top
 
@@ -109,7 +108,7 @@ def opened(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
     with contextlib.ExitStack() as stack:
         found = {}
         for each in config.directories:
-            found[each.path] = handles.open_part(root, os.fsencode(each.name) or b".")
+            found[each.path] = beneath.open_part(root, os.fsencode(each.name) or b".")
             stack.callback(os.close, found[each.path])
         yield found
 

@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.base.handles import pack, scoped, through
+from farmd.base.handles import scoped, through
+from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.kernelmounts import BindMounts
 from farmd.mirror.datapath.native import library, pattern_lines
 from farmd.mirror.protocol.acks import AckMode
@@ -59,7 +60,7 @@ _KINDS = list(EventKind)
 
 @dataclass(frozen=True, slots=True)
 class DataEvent:
-    """One report. `handle` is the inode's (`handles.pack`); offset and length are bytes.
+    """One report. `handle` is the inode's (`beneath.pack`); offset and length are bytes.
 
     `waits`: a change waits until this event is confirmed. `parent` and `name`: the file's directory and its name there,
     if known. `text`: the name for people, or a reason.
@@ -199,7 +200,7 @@ class MirrorFileSystem:
         self._lib.mirror_thaw(self._fs)
 
     def nameless(self) -> set[bytes]:
-        """Handles (`handles.pack`) of files that have a name, but none that the data path knows."""
+        """Handles (`beneath.pack`) of files that have a name, but none that the data path knows."""
         room = self._ffi.new("struct mirror_handle[]", _NAMELESS)
         count = self._lib.mirror_nameless(self._fs, room, _NAMELESS)
         self._check(count, "files without a known name", "See the memory of this server.")
@@ -252,7 +253,7 @@ class MirrorFileSystem:
         )
 
     def _handle(self, raw: Any) -> bytes:
-        """As `handles.pack` makes it; empty if there is none."""
+        """As `beneath.pack` makes it; empty if there is none."""
         return pack(raw.type, bytes(self._ffi.buffer(raw.bytes, raw.size))) if raw.size else b""
 
     def stats(self) -> Stats:

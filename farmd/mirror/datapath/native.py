@@ -15,6 +15,13 @@ def library() -> tuple[Any, Any]:
     return ffi, lib
 
 
+def checked(result: int) -> int:
+    """The result of a C function that returns -errno if it fails. Raises OSError."""
+    if result < 0:
+        raise OSError(-result, os.strerror(-result))
+    return result
+
+
 def excludes(patterns: tuple[str, ...], path: bytes) -> bool:
     """Whether `patterns` exclude `path` or a directory above it. `path` begins below the replicated directory."""
     if not patterns:
@@ -33,18 +40,13 @@ def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
     """XXH3-128 (16 bytes) of each of `count` blocks from byte `offset` on, or up to the file's end. Raises OSError."""
     ffi, lib = library()
     room = ffi.new("uint8_t[]", 16 * count)
-    done = lib.mirror_digest_blocks(fd, offset, block_bytes, count, room)
-    if done < 0:
-        raise OSError(-done, os.strerror(-done))
+    done = checked(lib.mirror_digest_blocks(fd, offset, block_bytes, count, room))
     return bytes(ffi.buffer(room, 16 * done))
 
 
 def punch(fd: int, offset: int, length: int) -> None:
     """Free a range of bytes, which then reads as zeros. The file's size stays. Raises OSError."""
-    _, lib = library()
-    code = lib.mirror_punch(fd, offset, length)
-    if code < 0:
-        raise OSError(-code, os.strerror(-code))
+    checked(library()[1].mirror_punch(fd, offset, length))
 
 
 def hold_received(ms: int) -> None:

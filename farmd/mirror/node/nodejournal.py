@@ -12,10 +12,11 @@ import json
 import os
 from pathlib import Path
 
-from farmd.base.durable import sync_file_system, sync_folder
+from farmd.base.durable import sync_folder
 from farmd.mirror.changelog.journal import JournalDamaged
 from farmd.mirror.changelog.journalfile import clear, load
 from farmd.mirror.changelog.zones import Bitmap
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 

@@ -21,10 +21,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from farmd.base.durable import replace_file, sync_file_system, sync_folder
+from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.disk import RECORDS

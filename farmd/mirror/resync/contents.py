@@ -15,6 +15,7 @@ from farmd.base import handles
 from farmd.mirror.changelog import ranges as ranges_of
 from farmd.mirror.changelog.ranges import Range
 from farmd.mirror.changelog.zones import BLOCK_BYTES
+from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.native import digest_blocks
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, FrameSocket, Op
@@ -68,7 +69,7 @@ class FileSender:
             self._count(len(data))
 
     def _read_small(self, path: bytes) -> bytes | None:
-        with handles.opened(self._root, path, os.O_RDONLY) as fd:
+        with beneath.opened(self._root, path, os.O_RDONLY) as fd:
             return None if fd is None else os.pread(fd, INLINE_BYTES, 0)
 
     def send_ranges(self, path: bytes, file: int, ranges: list[Range]) -> None:
@@ -84,7 +85,7 @@ class FileSender:
 
         Without ranges, only the size is compared. If it differs, all of the file is compared.
         """
-        with handles.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
+        with beneath.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
             if fd is None or not stat.S_ISREG(os.fstat(fd).st_mode):
                 return
             for data, holes in ranges_of.layout(fd, ranges, _ASK_BYTES):

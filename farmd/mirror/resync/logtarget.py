@@ -14,10 +14,12 @@ import stat
 from collections.abc import Callable
 
 from farmd.base import handles
-from farmd.base.durable import sync_file_system, write_all
+from farmd.base.durable import write_all
 from farmd.base.errors import PeerError
 from farmd.mirror.changelog.inodepaths import join
 from farmd.mirror.changelog.zones import BLOCK_BYTES
+from farmd.mirror.datapath import beneath
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import digest_blocks, excludes, punch
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
@@ -86,7 +88,7 @@ class LogResyncTarget:
     # ---- names ----
 
     def _remove_path(self, meta: Meta, _: bytes) -> None:
-        with handles.UnlessGone():
+        with beneath.UnlessGone():
             self._clear(self._path(meta["p"]))
 
     def _make_folder(self, meta: Meta, _: bytes) -> None:
@@ -102,7 +104,7 @@ class LogResyncTarget:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
 
     def _keep_only(self, path: bytes, names: set[bytes]) -> None:
-        with handles.scoped(handles.open_below(self._root, path, _DIRECTORY)) as fd:
+        with handles.scoped(beneath.open_below(self._root, path, _DIRECTORY)) as fd:
             for name in map(os.fsencode, os.listdir(fd)):
                 if name not in names and not excludes(self._excluded, join(path, name)):
                     self._forget_folder()
@@ -134,7 +136,7 @@ class LogResyncTarget:
             self._clear(path)
 
     def _is_at(self, path: bytes, st: os.stat_result) -> bool:
-        with handles.UnlessGone():
+        with beneath.UnlessGone():
             there = self._stat(path)
             return there is not None and os.path.samestat(there, st)
         return False
@@ -148,7 +150,7 @@ class LogResyncTarget:
         if self._is_at(path, wanted):
             return
         self._clear(path)
-        with handles.scoped(handles.open_below(self._root, os.path.dirname(to), os.O_PATH | os.O_DIRECTORY)) as folder:
+        with handles.scoped(beneath.open_below(self._root, os.path.dirname(to), os.O_PATH | os.O_DIRECTORY)) as folder:
             name = _name(path)
             os.link(_name(to), name, src_dir_fd=folder, dst_dir_fd=self._parent(path), follow_symlinks=False)
 
@@ -193,7 +195,7 @@ class LogResyncTarget:
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
             raise ValueError("a range that no file has")
-        with handles.UnlessGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
+        with beneath.UnlessGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
                 punch(fd, offset, length)
 
@@ -204,7 +206,7 @@ class LogResyncTarget:
                 attributes.apply(fd, meta["a"])
 
     def _set_attributes(self, meta: Meta, _: bytes) -> None:
-        with handles.opened(self._root, self._path(meta["p"], root=True), os.O_PATH) as fd:
+        with beneath.opened(self._root, self._path(meta["p"], root=True), os.O_PATH) as fd:
             if fd is None:
                 self._note_missing(meta["p"])
             else:
@@ -236,7 +238,7 @@ class LogResyncTarget:
     def _parent(self, path: bytes) -> int:
         folder = os.path.dirname(path)
         if self._folder is None or self._folder[0] != folder:
-            fd = handles.open_below(self._root, folder, _DIRECTORY)
+            fd = beneath.open_below(self._root, folder, _DIRECTORY)
             self._forget_folder()
             self._folder = (folder, fd)
         return self._folder[1]
@@ -269,19 +271,19 @@ class LogResyncTarget:
         If the file here has another link count than the primary's file, it is not the same file, and counts as missing.
         """
         path, names = self._path(meta["p"]), meta["n"]
-        with handles.UnlessGone():
+        with beneath.UnlessGone():
             if meta["whole"]:
                 return self._open_or_make(path, names)
             st = self._stat(path)
             if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink == names:
-                return handles.open_below(self._root, path, os.O_RDWR)
+                return beneath.open_below(self._root, path, os.O_RDWR)
         return None
 
     def _open_or_make(self, path: bytes, names: int) -> int:
         """Open the regular file at `path`, or make it. If the file there has more than `names` links, replace it."""
         st = self._stat(path)
         if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= names:
-            return handles.open_below(self._root, path, os.O_RDWR)
+            return beneath.open_below(self._root, path, os.O_RDWR)
         self._clear(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         return os.open(_name(path), flags, 0o600, dir_fd=self._parent(path))
@@ -298,7 +300,7 @@ def _remove_at(folder: int, name: bytes) -> None:
     except FileNotFoundError:
         pass
     except (IsADirectoryError, PermissionError):
-        with handles.scoped(handles.open_below(folder, name, _DIRECTORY)) as fd:
+        with handles.scoped(beneath.open_below(folder, name, _DIRECTORY)) as fd:
             for child in os.listdir(fd):
                 _remove_at(fd, os.fsencode(child))
         os.rmdir(name, dir_fd=folder)

@@ -17,12 +17,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from farmd.base import handles
-from farmd.base.durable import sync_file_system
 from farmd.mirror.changelog import ranges as ranges_of
 from farmd.mirror.changelog.activitylog import Batch
 from farmd.mirror.changelog.inodepaths import Found, InodePaths, Unfindable, join
 from farmd.mirror.changelog.ranges import Range
 from farmd.mirror.changelog.zones import Zone, ZoneKind
+from farmd.mirror.datapath import beneath
+from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.contents import FileSender
@@ -150,9 +151,9 @@ class RoundSender:
         if path:
             self._folders.add(os.path.dirname(path))
         try:
-            fd = handles.open_below(self._root, path, os.O_PATH)
+            fd = beneath.open_below(self._root, path, os.O_PATH)
         except OSError as error:
-            if error.errno in handles.GONE:
+            if error.errno in beneath.GONE:
                 self._link.send(Op.REMOVE, {"p": path.hex()})
             elif error.errno != errno.EXDEV:  # then another file system is mounted there
                 raise
@@ -198,7 +199,7 @@ class RoundSender:
                 self._send_path(child)
 
     def _list(self, path: bytes) -> list[bytes] | None:
-        with handles.opened(self._root, path, os.O_RDONLY | os.O_DIRECTORY) as fd:
+        with beneath.opened(self._root, path, os.O_RDONLY | os.O_DIRECTORY) as fd:
             if fd is None:
                 return None
             names = sorted(os.fsencode(name) for name in os.listdir(fd))
@@ -213,16 +214,16 @@ class RoundSender:
         self._specials += 1
 
     def _send_folder_attributes(self, path: bytes) -> None:
-        if not path and handles.has_parts(self._root):
+        if not path and beneath.has_parts(self._root):
             return  # the common root of several directories is not replicated itself
-        with handles.opened(self._root, path, os.O_PATH) as fd:
+        with beneath.opened(self._root, path, os.O_PATH) as fd:
             if fd is not None:  # else it was removed during the round, and the next batch says so
                 self._link.send(Op.META, {"p": path.hex(), "a": attributes.read(fd, os.fstat(fd))})
 
     # ---- files with several names ----
 
     def _note_link(self, path: bytes, fd: int, st: os.stat_result) -> None:
-        handle = handles.of(fd, handles.part_of(self._root, path))
+        handle = beneath.handle_of(fd, beneath.part_of(self._root, path))
         _, paths = self._linked.setdefault(handle, (st.st_nlink, set()))
         paths.add(path)
         named = self._paths.named(handle, st)
@@ -250,7 +251,7 @@ class RoundSender:
 
     def _send_first_name(self, path: bytes) -> None:
         """Send the file under one of its names. It must be there before it can get the others."""
-        with handles.opened(self._root, path, os.O_PATH) as fd:
+        with beneath.opened(self._root, path, os.O_PATH) as fd:
             if fd is None:
                 return
             st = os.fstat(fd)

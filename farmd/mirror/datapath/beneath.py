@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Opens files below a replicated directory, by name or by handle. Names are opened by C (`cext/beneath.h`).
+
+A handle is four bytes of type and then what the file system gave. Names are bytes, relative to the directory.
+
+The directory may be a root over several (`cext/parts.h`): a path then begins with the name of its part, and the upper
+half of a handle's type is the part's number. Part 0 is the root itself, or all of an only directory.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import time
+
+from farmd.base import libc
+from farmd.base.handles import OpenFd, scoped
+from farmd.mirror.datapath.native import checked, library
+
+_HEAD = struct.Struct("=Ii")
+_TYPE = struct.Struct("<I")
+_ROOM = 128
+_TRIES = 20
+_AT_EMPTY_PATH = 0x1000
+_PART_SHIFT = 16
+
+GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+"""Errors of `open_below`: nothing is at the path any more, because a part of it is missing or is no directory now."""
+
+
+class UnlessGone:
+    """Ends its context early, without an error, if nothing is at a path any more, or for an error number of `also`."""
+
+    def __init__(self, *also: int) -> None:
+        self._also = also
+
+    def __enter__(self) -> None:
+        """Nothing."""
+
+    def __exit__(self, _: object, error: object, __: object) -> bool:
+        """Whether the error is one of those."""
+        return isinstance(error, OSError) and error.errno in (*GONE, *self._also)
+
+
+def opened(root: int, path: bytes, flags: int, *, also: tuple[int, ...] = ()) -> OpenFd[int | None]:
+    """As `open_below`, for one context. None if nothing is there any more, or for an error number of `also`."""
+    with UnlessGone(*also):
+        return OpenFd(open_below(root, path, flags))
+    return OpenFd(None)
+
+
+def pack(kind: int, raw: bytes) -> bytes:
+    """A handle as one string of bytes."""
+    return _TYPE.pack(kind) + raw
+
+
+def has_parts(root: int) -> bool:
+    """Whether this is a root over several directories."""
+    return bool(library()[1].mirror_has_parts(root))
+
+
+def parts(root: int) -> list[bytes]:
+    """The names of the directories of a root over several; the first is part 1. Else empty. Raises OSError."""
+    return sorted(map(os.fsencode, os.listdir(root))) if has_parts(root) else []
+
+
+def part_of(root: int, path: bytes) -> int:
+    """The number of the part that `path` is in. Raises OSError."""
+    name, names = path.partition(b"/")[0], parts(root)
+    return names.index(name) + 1 if name in names else 0
+
+
+def open_part(root: int, name: bytes) -> int:
+    """A directory of such a root: the one step that may lead onto another mount. Raises OSError."""
+    return checked(library()[1].mirror_open_part(root, name))
+
+
+def sync_file_system(fd: int) -> None:
+    """syncfs(2): what was written to the file system of `fd`, or to those of its parts, is durable. Raises OSError."""
+    for name in parts(fd) or [b"."]:
+        with scoped(open_part(fd, name)) as part:
+            libc.call("syncfs", part)
+
+
+def handle_of(fd: int, part: int = 0) -> bytes:
+    """The handle of an open file or O_PATH descriptor in `part`. Raises OSError."""
+    room, mount = libc.buffer(_HEAD.pack(_ROOM, 0) + bytes(_ROOM)), libc.buffer(4)
+    libc.call("name_to_handle_at", fd, b"", room, mount, _AT_EMPTY_PATH)
+    size, kind = _HEAD.unpack_from(room.raw)
+    return pack(kind | part << _PART_SHIFT, room.raw[_HEAD.size : _HEAD.size + size])
+
+
+def open_by_handle(root: int, handle: bytes, flags: int) -> int:
+    """Open the inode on the file system of `root`, or of its part. Raises OSError: ESTALE if it is gone."""
+    kind = _TYPE.unpack_from(handle)[0]
+    part = kind >> _PART_SHIFT
+    if not part:
+        return _open_by(root, kind, handle[_TYPE.size :], flags)
+    names = parts(root)
+    if part > len(names):
+        raise OSError(errno.ESTALE, "the mirror has no such directory")
+    with scoped(open_part(root, names[part - 1])) as mount:
+        return _open_by(mount, kind & (1 << _PART_SHIFT) - 1, handle[_TYPE.size :], flags)
+
+
+def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
+    wanted = _HEAD.pack(len(raw), kind) + raw
+    for patience in range(_TRIES):
+        try:
+            return libc.call("open_by_handle_at", root, wanted, flags | os.O_CLOEXEC | os.O_NOFOLLOW)
+        except OSError as error:
+            # ENOMEM is also what the kernel says while another inode of this number is being made (iget_locked).
+            if error.errno != errno.ENOMEM:
+                raise
+            last = error
+        time.sleep(0.0005 * patience)
+    raise last
+
+
+def open_below(root: int, path: bytes, flags: int) -> int:
+    """Open `path` below `root`, never through a symlink, never out of it or onto another mount. Raises OSError."""
+    return checked(library()[1].mirror_open_below(root, path, flags))
