@@ -70,7 +70,7 @@ class Place:
     def sync(self, *words: str) -> Took:
         """Ours, on this machine over a socket pair: one process for each end."""
         command = [sys.executable, "-m", "tests.checksum.command", "sync", str(self.source), str(self.ours)]
-        command += ["--threads", str(self.threads), "--record", str(self.folder / "record"), *words]
+        command += ["--threads", str(self.threads), "--memo", str(self.folder / "memo"), *words]
         seconds, cpu, said = measured(command)
         return Took(seconds, float(json.loads(said)["seconds"]), cpu)
 

@@ -13,7 +13,7 @@ enum checksum_mode {
 
 enum checksum_reads {
 	CHECKSUM_CONTENTS = 0, // every byte is read
-	CHECKSUM_QUICK = 1     // contents are not read if the record proves them unchanged (record.h)
+	CHECKSUM_QUICK = 1     // contents are not read if the memo proves them unchanged (memo.h)
 };
 
 // The kinds of lines in a report.
@@ -33,7 +33,7 @@ struct checksum_options {
 	int in_fd;   // the connection; may be the same as out_fd
 	int out_fd;
 	int report_fd;		 // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
-	const char *record_path; // this side's record; NULL: none, so everything is read
+	const char *memo_path;	 // this side's memo; NULL: none, so everything is read
 	const char *before_path; // the target empties this file durably before its first change; NULL: none
 	const char *excluded;	 // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
 	uint32_t mode;		 // the target decides; the source ignores mode, reads, resume and probe
@@ -44,7 +44,7 @@ struct checksum_options {
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
 	uint32_t from_disk;   // read contents past the page cache, which may show data that the disk lost
 	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,
-	// and no record. A slash at a path's end includes everything below it.
+	// and no memo. A slash at a path's end includes everything below it.
 	const char *only;
 	uint64_t only_bytes; // length of `only`
 };
@@ -69,7 +69,7 @@ struct checksum_progress {
 	uint64_t files_changing;
 	uint64_t errors;   // things that could not be read: the target is not equal
 	uint64_t probe_ns; // CHECKSUM_DIFF: how long the probe took
-	uint64_t recorded; // names that this run has added to the record
+	uint64_t recorded; // names that this run has added to the memo
 };
 
 struct checksum_error {

@@ -17,11 +17,11 @@ enum frame_type {
 	FRAME_PING, // the sender lives, and has nothing to say
 	FRAME_FAIL, // u32 errno, string: why the sender ends the run
 	// target to source
-	FRAME_START,   // u8 enum checksum_reads, then the fields of struct record_plan
+	FRAME_START,   // u8 enum checksum_reads, then the fields of struct memo_plan
 	FRAME_LIST,    // u32 request, string folder
 	FRAME_SEGMENT, // see message.h
 	FRAME_PROBE,   // u32 bytes
-	FRAME_COMMIT,  // the target is equal and on its disk: keep your record
+	FRAME_COMMIT,  // the target is equal and on its disk: keep your memo
 	FRAME_BYE,
 	// source to target
 	FRAME_FOLDER,	   // string folder, u64 names, digest sum, u8 flags
@@ -56,7 +56,7 @@ struct channel {
 	pthread_cond_t closed;
 };
 
-// Greets the peer. `ids` name this side's record and its unfinished record; `theirs` gets the peer's.
+// Greets the peer. `ids` name this side's memo and its unfinished memo; `theirs` gets the peer's.
 int channel_open(struct channel *channel, struct run *run, int is_source, const struct digest ids[2],
 		 struct digest theirs[2]);
 void channel_close(struct channel *channel);

@@ -77,7 +77,7 @@ struct scan_job *scan_job(const char *folder)
 }
 
 // Without memory the directory is not recorded, and the next run only reads it again.
-void scan_for_record(struct target *target, const char *folder)
+void scan_for_memo(struct target *target, const char *folder)
 {
 	struct scan_job *job = scan_job(folder);
 
@@ -105,8 +105,8 @@ void folder_done(struct target *target, struct folder *folder)
 
 	if (!folder->listed || folder->files)
 		return;
-	if (target->writes && !folder->unsettled && !run_failed(run) && target->record.fd >= 0)
-		scan_for_record(target, folder->path);
+	if (target->writes && !folder->unsettled && !run_failed(run) && target->memo.fd >= 0)
+		scan_for_memo(target, folder->path);
 	COUNT(run, dirs_done, 1);
 	free(folder->path);
 	free(folder);

@@ -7,7 +7,7 @@
 
 enum content_kind {
 	CONTENT_NONE = 0,  // nothing to read: device, FIFO, socket, directory
-	CONTENT_KNOWN = 1, // the source's record proves it unchanged since `attempt`
+	CONTENT_KNOWN = 1, // the source's memo proves it unchanged since `attempt`
 	CONTENT_HASH = 2,  // `digest` is that of the contents, or of a symbolic link's text
 	CONTENT_LARGE = 3, // to be compared block by block
 	CONTENT_SKIP = 4   // unreadable, or a mount point: the target keeps its own; `digest` is the errno

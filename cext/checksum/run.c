@@ -84,30 +84,30 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 		run_fail(run, wrote < 0 ? errno : ENOSPC, "the report cannot be written");
 }
 
-// Whether `bytes` may pass now; then they are taken. The bucket may go into debt, so that even a large piece passes.
-static int bucket_take(struct run *run, struct token_bucket *bucket, uint64_t rate, size_t bytes)
+// Whether `bytes` may pass now; then they are taken. The limiter may go into debt, so that even a large piece passes.
+static int limiter_take(struct run *run, struct rate_limiter *limiter, uint64_t rate, size_t bytes)
 {
 	double burst = (double)rate / 20 + FRAME_MAX; // 50 ms, and always one frame
 
 	HOLD_LOCK(&run->lock);
 	uint64_t now = steady_ns();
 
-	bucket->tokens += (double)rate * (double)(now - bucket->filled_ns) / 1e9;
-	bucket->tokens = bucket->tokens > burst ? burst : bucket->tokens;
-	bucket->filled_ns = now;
-	int may = bucket->tokens >= 0;
+	limiter->allowed_bytes += (double)rate * (double)(now - limiter->filled_ns) / 1e9;
+	limiter->allowed_bytes = limiter->allowed_bytes > burst ? burst : limiter->allowed_bytes;
+	limiter->filled_ns = now;
+	int may = limiter->allowed_bytes >= 0;
 
-	bucket->tokens -= may ? (double)bytes : 0;
+	limiter->allowed_bytes -= may ? (double)bytes : 0;
 	return may;
 }
 
 // Reads the limit each time: the caller may change it while this waits.
-static void pace(struct run *run, struct token_bucket *bucket, const uint64_t *limit, size_t bytes)
+static void pace(struct run *run, struct rate_limiter *limiter, const uint64_t *limit, size_t bytes)
 {
 	for (;;) {
 		uint64_t rate = __atomic_load_n(limit, __ATOMIC_RELAXED);
 
-		if (!rate || run_stopping(run) || bucket_take(run, bucket, rate, bytes))
+		if (!rate || run_stopping(run) || limiter_take(run, limiter, rate, bytes))
 			return;
 		nanosleep(&(struct timespec){.tv_nsec = 2000000}, NULL);
 	}

@@ -22,9 +22,9 @@
 #define XATTRS_MAX (256u << 10) // of one inode, all together
 #define ROUNDS	   3		// most listings of a directory that keeps changing
 
-// A token bucket: nothing passes while `tokens` is negative. Guarded by the run's lock.
-struct token_bucket {
-	double tokens; // bytes
+// Nothing passes while `allowed_bytes` is negative. Guarded by the run's lock.
+struct rate_limiter {
+	double allowed_bytes;
 	uint64_t filled_ns;
 };
 
@@ -32,12 +32,12 @@ struct run {
 	const struct checksum_options *options;
 	struct checksum_progress *progress;
 	struct checksum_error *error;
-	pthread_mutex_t lock; // guards error, report and buckets
+	pthread_mutex_t lock; // guards error, report and limiters
 	int failed;	      // set after `error` was filled in; run_failed() pairs with that
 	struct secret secret;
 	struct selection selection;
 	struct parts parts;
-	struct token_bucket sending, reading;
+	struct rate_limiter sending, reading;
 };
 
 // Adds to a counter of the run's progress, which orders nothing.

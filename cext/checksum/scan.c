@@ -76,9 +76,9 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 	found->digest = (struct digest){0, 0};
 	found->target[0] = 0;
 	found->kind = CONTENT_NONE;
-	found->token =
-	    entry->token.low || entry->token.high ? entry->token : record_token(scan->record, scan->folder_key, entry);
-	found->attempt = record_knows(scan->record, found->token);
+	found->stamp =
+	    entry->stamp.low || entry->stamp.high ? entry->stamp : memo_stamp(scan->memo, scan->folder_key, entry);
+	found->attempt = memo_knows(scan->memo, found->stamp);
 	known = found->attempt != 0;
 	if (entry->local.mount_root)
 		return skip(found, EXDEV);
@@ -132,8 +132,8 @@ static void expect(void *context, struct entry *entry)
 {
 	struct scan *scan = context;
 
-	entry->token = record_token(scan->record, scan->folder_key, entry);
-	record_expect(scan->record, entry->token);
+	entry->stamp = memo_stamp(scan->memo, scan->folder_key, entry);
+	memo_expect(scan->memo, entry->stamp);
 }
 
 static int visit(void *context, int folder, const struct entry *entry, struct scratch *scratch)
@@ -165,21 +165,20 @@ static int visit(void *context, int folder, const struct entry *entry, struct sc
 	if (found.kind == CONTENT_LARGE || found.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
 		scan->force = 1;
 	digest_add(&scan->sum, entry_digest(&scan->run->secret, entry, &found));
-	if (record_may(scan->record, entry))
-		put(scan->tokens, &found.token, sizeof(found.token));
+	if (memo_may(scan->memo, entry))
+		put(scan->stamps, &found.stamp, sizeof(found.stamp));
 	return 0;
 }
 
-static int visit_token(void *context, int folder, const struct entry *entry, struct scratch *scratch)
+static int visit_stamp(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct scan *scan = context;
 
 	(void)folder;
 	(void)scratch;
-	if (record_may(scan->record, entry) &&
-	    !exclude_child(scan->run->options->excluded, scan->folder, entry->name) &&
+	if (memo_may(scan->memo, entry) && !exclude_child(scan->run->options->excluded, scan->folder, entry->name) &&
 	    !(S_ISDIR(entry->meta.mode) && *entry->name)) {
-		put(scan->tokens, &entry->token, sizeof(entry->token));
+		put(scan->stamps, &entry->stamp, sizeof(entry->stamp));
 	}
 	return 0;
 }
@@ -191,8 +190,8 @@ static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_
 	AUTO_CLOSE int fd = tree_open_folder(root, scan->folder);
 	int result;
 
-	scan->folder_key = record_folder(scan->record, scan->folder);
-	scan->tokens->used = 0;
+	scan->folder_key = memo_folder(scan->memo, scan->folder);
+	scan->stamps->used = 0;
 	if (fd < 0 || tree_stat(fd, "", &self))
 		return -1;
 	expect(scan, &self);
@@ -205,7 +204,7 @@ int scan_folder(struct scan *scan, int root, struct scratch *scratch)
 	return scan_with(scan, root, scratch, visit);
 }
 
-int scan_tokens(struct scan *scan, int root, struct scratch *scratch)
+int scan_stamps(struct scan *scan, int root, struct scratch *scratch)
 {
-	return scan_with(scan, root, scratch, visit_token);
+	return scan_with(scan, root, scratch, visit_stamp);
 }

@@ -4,18 +4,18 @@
 #define CHECKSUM_SCAN_H
 
 #include "message.h"
-#include "record.h"
+#include "memo.h"
 
 struct scan {
 	struct run *run;
-	struct record *record;
+	struct memo *memo;
 	const char *folder;
 	struct digest folder_key;
 	// results
 	struct digest sum; // the digest of names, metadata, attributes and contents
 	uint64_t names;
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
-	struct buffer *tokens; // the tokens to record once the directory is known to be equal
+	struct buffer *stamps; // the stamps to record once the directory is known to be equal
 	// called for each directory in the folder; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);
 	void *context;
@@ -25,12 +25,12 @@ struct scan {
 struct examined {
 	uint8_t kind;
 	unsigned int attempt;
-	struct digest digest, token; // with CONTENT_SKIP `digest` is the errno
+	struct digest digest, stamp; // with CONTENT_SKIP `digest` is the errno
 	char target[LINK_ROOM];
 	struct buffer *xattrs;
 };
 
-// Reads an entry, but not the contents that the record proves unchanged. `all`: reads the attributes in any case. 0, or
+// Reads an entry, but not the contents that the memo proves unchanged. `all`: reads the attributes in any case. 0, or
 // -1 and errno if the name vanished or changed its type meanwhile.
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
 	    struct examined *found);
@@ -38,7 +38,7 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 int scan_open(int folder, const char *name);
 // Reads the whole directory. 0, or -1 and errno.
 int scan_folder(struct scan *scan, int root, struct scratch *scratch);
-// Makes only the tokens, for a directory that has just been made equal.
-int scan_tokens(struct scan *scan, int root, struct scratch *scratch);
+// Makes only the stamps, for a directory that has just been made equal.
+int scan_stamps(struct scan *scan, int root, struct scratch *scratch);
 
 #endif

@@ -98,15 +98,15 @@ static void walk_one(void *context, void *item, struct scratch *scratch)
 	char *folder = item;
 	struct walk_visit visit = {.source = source};
 	struct scan scan = {.run = run,
-			    .record = &source->record,
+			    .memo = &source->memo,
 			    .folder = folder,
-			    .tokens = scratch->out,
+			    .stamps = scratch->out,
 			    .on_child = remember_child,
 			    .context = &visit};
 
 	if (!run_stopping(run)) {
 		if (scan_folder(&scan, run->options->root_fd, scratch) == 0) {
-			record_add(&source->record, scratch->out);
+			memo_add(&source->memo, scratch->out);
 			send_folder(source, folder, &scan, scratch->out);
 		} else if ((errno == ENOENT || errno == ENOTDIR) && *folder) {
 			send_parent(source, folder, scratch->out);
@@ -174,9 +174,9 @@ static void serve_list(struct source *source, struct request *request, struct sc
 {
 	struct listing listing = {.source = source,
 				  .scan = {.run = &source->run,
-					   .record = &source->record,
+					   .memo = &source->memo,
 					   .folder = request->folder,
-					   .folder_key = record_folder(&source->record, request->folder)},
+					   .folder_key = memo_folder(&source->memo, request->folder)},
 				  .body = scratch->out,
 				  .request = request->number};
 	AUTO_CLOSE int fd = tree_open_folder(source->run.options->root_fd, request->folder);
@@ -300,9 +300,9 @@ static int start_only(struct source *source)
 
 static int start(struct source *source, struct frame *frame)
 {
-	struct record_plan plan;
+	struct memo_plan plan;
 
-	take_u8(&frame->body); // enum checksum_reads, unused here: `believed` says which record to trust
+	take_u8(&frame->body); // enum checksum_reads, unused here: `believed` says which memo to trust
 	plan.id = take_digest(&frame->body);
 	plan.believed = take_digest(&frame->body);
 	plan.attempt = take_u8(&frame->body);
@@ -312,7 +312,7 @@ static int start(struct source *source, struct frame *frame)
 		return run_fail(&source->run, EPROTO, "the target sent an invalid START");
 	source->started = 1;
 	source->run.progress->phase = 1;
-	if (record_begin(&source->record, &plan, 1))
+	if (memo_begin(&source->memo, &plan, 1))
 		return -1;
 	if (source->run.selection.active)
 		return start_only(source);
@@ -342,7 +342,7 @@ static int converse(struct source *source)
 			break;
 		case FRAME_COMMIT:
 			source->run.progress->phase = 3;
-			if (record_flush(&source->record) || record_commit(&source->record) ||
+			if (memo_flush(&source->memo) || memo_commit(&source->memo) ||
 			    channel_send(&source->channel, FRAME_COMMITTED, NULL))
 				return -1;
 			break;
@@ -367,8 +367,8 @@ int checksum_run_source(const struct checksum_options *options, struct checksum_
 		return -1;
 	}
 	run_open(&source->run, options, progress, error);
-	if (record_open(&source->record, &source->run) == 0) {
-		struct digest ids[2] = {source->record.kept.id, source->record.partial.id};
+	if (memo_open(&source->memo, &source->run) == 0) {
+		struct digest ids[2] = {source->memo.kept.id, source->memo.partial.id};
 
 		if (channel_open(&source->channel, &source->run, 1, ids, theirs) == 0) {
 			if (pool_start(&source->walkers, threads, 0, 1, walk_one, source) ||
@@ -381,7 +381,7 @@ int checksum_run_source(const struct checksum_options *options, struct checksum_
 		pool_stop(&source->servers);
 		channel_close(&source->channel);
 	}
-	record_close(&source->record);
+	memo_close(&source->memo);
 	int result = run_failed(&source->run) ? -1 : 0;
 
 	run_close(&source->run);

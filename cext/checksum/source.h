@@ -17,7 +17,7 @@ struct request {
 
 struct source {
 	struct run run;
-	struct record record;
+	struct memo memo;
 	struct channel channel;
 	struct pool walkers, servers;
 	uint64_t walk_left; // directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED

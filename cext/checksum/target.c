@@ -29,11 +29,11 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	struct target *target = context;
 	struct scan_job *job = item;
 	struct run *run = &target->run;
-	struct scan scan = {.run = run, .record = &target->record, .folder = job->folder, .tokens = scratch->out};
+	struct scan scan = {.run = run, .memo = &target->memo, .folder = job->folder, .stamps = scratch->out};
 
 	if (job->is_settled) {
-		if (!run_stopping(run) && scan_tokens(&scan, run->options->root_fd, scratch) == 0)
-			record_add(&target->record, scratch->out);
+		if (!run_stopping(run) && scan_stamps(&scan, run->options->root_fd, scratch) == 0)
+			memo_add(&target->memo, scratch->out);
 	} else if (run->selection.active) {
 		must_list(target, job->folder);
 	} else if (!run_stopping(run)) {
@@ -45,7 +45,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 			 !digest_same(scan.sum, job->sum))
 			must_list(target, job->folder);
 		else
-			record_add(&target->record, scratch->out);
+			memo_add(&target->memo, scratch->out);
 	}
 	free(job);
 }
@@ -167,29 +167,29 @@ static int same_id(struct digest a, const struct digest theirs[2])
 	return (a.low || a.high) && (digest_same(a, theirs[0]) || digest_same(a, theirs[1]));
 }
 
-// Chooses the record to use as proof, which both sides must have under one id, and the record to write: a new one, or
+// Chooses the memo to use as proof, which both sides must have under one id, and the memo to write: a new one, or
 // an interrupted one to continue.
-static int make_plan(struct target *target, const struct digest theirs[2], struct record_plan *plan)
+static int make_plan(struct target *target, const struct digest theirs[2], struct memo_plan *plan)
 {
 	const struct checksum_options *o = target->run.options;
-	const struct record *record = &target->record;
-	const struct record_set *believed = NULL;
+	const struct memo *memo = &target->memo;
+	const struct memo_set *believed = NULL;
 
 	memset(plan, 0, sizeof(*plan));
 	plan->attempt = 1;
 	if (target->writes && getrandom(&plan->id, sizeof(plan->id), 0) != sizeof(plan->id))
 		return run_fail(&target->run, errno, "no random numbers: %s", strerror(errno));
-	if (o->resume && same_id(record->partial.id, theirs)) {
-		believed = &record->partial;
+	if (o->resume && same_id(memo->partial.id, theirs)) {
+		believed = &memo->partial;
 		if (digest_same(believed->id, theirs[1]) && believed->attempts < ATTEMPTS_MAX && target->writes) {
 			plan->id = believed->id;
 			plan->attempt = (uint8_t)(believed->attempts + 1);
 		}
 	} else if (o->reads == CHECKSUM_QUICK) {
-		if (same_id(record->kept.id, theirs))
-			believed = &record->kept;
-		else if (same_id(record->partial.id, theirs))
-			believed = &record->partial;
+		if (same_id(memo->kept.id, theirs))
+			believed = &memo->kept;
+		else if (same_id(memo->partial.id, theirs))
+			believed = &memo->partial;
 	}
 	if (believed) {
 		plan->believed = believed->id;
@@ -200,12 +200,12 @@ static int make_plan(struct target *target, const struct digest theirs[2], struc
 
 static int compare_folders(struct target *target, const struct digest theirs[2])
 {
-	struct record_plan plan;
+	struct memo_plan plan;
 	AUTO_BUFFER body = {0};
 
 	target->run.progress->phase = 1;
-	// Our record is begun first: the attempt's number must be on this disk before the source uses it.
-	if (make_plan(target, theirs, &plan) || record_begin(&target->record, &plan, 0))
+	// Our memo is begun first: the attempt's number must be on this disk before the source uses it.
+	if (make_plan(target, theirs, &plan) || memo_begin(&target->memo, &plan, 0))
 		return -1;
 	put_u8(&body, (uint8_t)target->run.options->reads);
 	put_digest(&body, plan.id);
@@ -285,7 +285,7 @@ static int settle_folders(struct target *target)
 	target->run.progress->phase = 2;
 	// Files that this run writes have a ctime after the run began. They may be recorded anyway, because
 	// make_durable() waits for SLACK_NS at the end.
-	target->record.before_ns = INT64_MAX;
+	target->memo.before_ns = INT64_MAX;
 	for (target->round = 0; target->round < ROUNDS; target->round++) {
 		do {
 			if (ask_more(target) || (target->busy && take_frame(target)))
@@ -295,7 +295,7 @@ static int settle_folders(struct target *target)
 		target->todo = target->again;
 		memset(&target->again, 0, sizeof(target->again));
 	}
-	pool_wait(&target->scanners); // for the directories from scan_for_record()
+	pool_wait(&target->scanners); // for the directories from scan_for_memo()
 	return 0;
 }
 
@@ -322,7 +322,7 @@ static void wait_for_slack(uint64_t since)
 		nanosleep(&(struct timespec){.tv_nsec = (long)(SLACK_NS - passed)}, NULL);
 }
 
-// Syncs everything before either record says that it is equal. Waits for SLACK_NS before anybody else may write, so
+// Syncs everything before either memo says that it is equal. Waits for SLACK_NS before anybody else may write, so
 // that a later change has another ctime.
 static int make_durable(struct target *target)
 {
@@ -336,14 +336,14 @@ static int make_durable(struct target *target)
 		return target_fail(target, code, "writing back", "", "");
 	if (run->progress->errors)
 		return 0;
-	if (channel_send(&target->channel, FRAME_COMMIT, NULL) || record_flush(&target->record))
+	if (channel_send(&target->channel, FRAME_COMMIT, NULL) || memo_flush(&target->memo))
 		return -1;
 	while (!target->committed)
 		if (take_frame(target))
 			return -1;
-	if (target->record.fd >= 0 && run->progress->dirs_done)
+	if (target->memo.fd >= 0 && run->progress->dirs_done)
 		wait_for_slack(since);
-	return record_commit(&target->record);
+	return memo_commit(&target->memo);
 }
 
 static int carry_out(struct target *target, const struct digest theirs[2])
@@ -377,7 +377,7 @@ static void clean_up(struct target *target)
 		links_free(&target->links[i]);
 	hashset_free(&target->made);
 	channel_close(&target->channel);
-	record_close(&target->record);
+	memo_close(&target->memo);
 	scratch_free(&target->scratch);
 	pthread_mutex_destroy(&target->lock);
 }
@@ -395,8 +395,8 @@ int checksum_run_target(const struct checksum_options *options, struct checksum_
 	run_open(&target->run, options, progress, error);
 	pthread_mutex_init(&target->lock, NULL);
 	target->writes = options->mode == CHECKSUM_SYNC;
-	if (record_open(&target->record, &target->run) == 0) {
-		struct digest ids[2] = {target->record.kept.id, target->record.partial.id};
+	if (memo_open(&target->memo, &target->run) == 0) {
+		struct digest ids[2] = {target->memo.kept.id, target->memo.partial.id};
 
 		if (channel_open(&target->channel, &target->run, 0, ids, theirs) == 0)
 			carry_out(target, theirs);

@@ -65,7 +65,7 @@ struct slot {
 
 struct target {
 	struct run run;
-	struct record record;
+	struct memo memo;
 	struct channel channel;
 	struct pool scanners, hashers;
 	struct scratch scratch; // of the thread that talks to the source
@@ -104,7 +104,7 @@ int target_set_meta(struct target *target, int fd, const struct meta *meta, cons
 		    const char *folder, const char *name);
 struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which records it as equal before the run ends.
-void scan_for_record(struct target *target, const char *folder);
+void scan_for_memo(struct target *target, const char *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
 // If the directory is listed and all its files are done, queues it to be recorded as equal, and frees it.

@@ -45,7 +45,7 @@ int tree_stat(int folder, const char *name, struct entry *entry)
 	int is_device = S_ISCHR(s.stx_mode) || S_ISBLK(s.stx_mode);
 
 	entry->name = name;
-	entry->token = (struct digest){0, 0};
+	entry->stamp = (struct digest){0, 0};
 	entry->name_length = strlen(name);
 	entry->meta = (struct meta){
 	    .mode = s.stx_mode,

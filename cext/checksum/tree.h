@@ -33,7 +33,7 @@ struct local {
 
 struct entry {
 	const char *name;    // "" is the directory itself
-	struct digest token; // its token in the record, if scan.c has made it already
+	struct digest stamp; // its stamp in the memo, if scan.c has made it already
 	size_t name_length;
 	struct meta meta;
 	struct local local;

@@ -239,7 +239,7 @@ void do_getxattr(struct worker *worker)
 	ssize_t size;
 	int fd;
 
-	if (atomic_load(&inode->incapable) && !strcmp(name, XATTR_NAME_CAPS)) {
+	if (atomic_load(&inode->has_no_capability) && !strcmp(name, XATTR_NAME_CAPS)) {
 		reply(worker, -ENODATA, NULL, 0);
 		return;
 	}
@@ -310,7 +310,7 @@ static void change_xattr(struct worker *worker, struct change *change, bool drop
 	change->op = change_begin(worker, MIRROR_EVENT_INODE, inode, 0, 0);
 	if (!change->op)
 		return;
-	atomic_store(&inode->incapable, false);
+	atomic_store(&inode->has_no_capability, false);
 	fd = inode_get(fs, inode);
 	if (fd < 0)
 		error = fd;

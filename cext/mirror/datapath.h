@@ -62,7 +62,7 @@ struct inode {
 	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_mark()
 	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
 	// write without a system call.
-	atomic_bool incapable;
+	atomic_bool has_no_capability;
 	bool excluded;
 	bool names_told;      // a coarse event has reported the directory's names (dirty.c)
 	struct told told[2];  // what else was reported: [0] by fine events, [1] by coarse events

@@ -109,7 +109,7 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 		return error;
 	}
 	op->entry = making->inode;
-	atomic_store(&making->inode->incapable, true);
+	atomic_store(&making->inode->has_no_capability, true);
 	if (making->inode->excluded) {
 		times_mark(fs, making->parent); // the directory has a new time, even if the peer does not get the name
 		return 0;

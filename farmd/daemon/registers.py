@@ -25,8 +25,8 @@ from farmd.mirror.connection.keys import WITNESS, Keys
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
-from farmd.registers.copying import Rewrite
-from farmd.registers.voterdisk import VoterDisk, agreed
+from farmd.registers.copying import CopyRegisters
+from farmd.registers.voterdisk import VoterDisk, roll_for_registers
 from farmd.registers.voters import VoterConnections, random_bits
 
 UNIT = "farm-registers.service"
@@ -96,23 +96,23 @@ class Registers(Part):
             with suppress(OSError):  # A farm whose disks take nothing serves nevertheless.
                 await asyncio.to_thread(self._disk.forget, forgot)
             return True
-        if roll.since == NO_BALLOT or set(agreed(read_roll(old)).lists) <= set(roll.lists):
+        if roll.since == NO_BALLOT or set(roll_for_registers(read_roll(old)).lists) <= set(roll.lists):
             return True
-        if await self._copied(Rewrite(random_bits, roll.settled)):
+        if await self._copied(CopyRegisters(random_bits, roll.settled)):
             return True
         # Where one server came or went, a majority of the new list knows what one of the old list has written.
-        return all(_always_meet(voters, roll.lists[-1]) for voters in agreed(read_roll(old)).lists)
+        return all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
 
     async def _fill_disk(self) -> None:
         """Have all registers on this disk, if it is new."""
         with suppress(OSError, ValueError):  # Tried again soon.
             while await asyncio.to_thread(self._disk.forgot):
                 await asyncio.sleep(_NEW_DISK_S)
-                if await self._copied(Rewrite(random_bits, needed=frozenset({self._me}))):
+                if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
                     self._tell("registers.filled", "this server's disk is new, and has all registers of mirrors now")
 
-    async def _copied(self, copy: Rewrite) -> bool:
+    async def _copied(self, copy: CopyRegisters) -> bool:
         try:
             known = json.loads((self._folder / "places").read_text())
             places = {NodeId(int(number)): address(place) for number, place in known.items()}

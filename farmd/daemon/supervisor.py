@@ -186,7 +186,7 @@ class EngineSupervisor:
             latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
             with writing(self._config.state_dir, "Make room on its disk"):
                 try:
-                    await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").outrank)
+                    await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").raise_ballots)
                 except ValueError as error:
                     raise KernelError("the registers", str(error), "Then run this again") from error
                 text = roll_text(roll_of_one(me.id, latest))

@@ -11,7 +11,7 @@ from farmd.registers.majority import NOBODY, Change, majority_remembers, roll_in
 from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 
 
-class Rewrite:
+class CopyRegisters:
     """Asks the voters which registers exist, then reads each register. Reading copies its value to a quorum.
 
     Drive it like a `Change`. Before a voter writes a roll that drops an old list, pass that roll's `settled`. To fill a

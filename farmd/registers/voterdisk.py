@@ -41,7 +41,7 @@ class VoterDisk:
             raise ValueError("not the name of a register")
         cells = {path.name: _read(path) for path in self._folder.glob("cells/*") if _NAME.fullmatch(path.name)}
         roll = self._roll or read_roll((self._folder.with_name(ROLL)).read_text())
-        return Voter(agreed(roll), cells, self._write, self.forgot()).answer(ask)
+        return Voter(roll_for_registers(roll), cells, self._write, self.forgot()).answer(ask)
 
     def forgot(self) -> frozenset[Voters]:
         """The lists in which this server voted with a disk that is lost. Raises OSError or ValueError."""
@@ -59,7 +59,7 @@ class VoterDisk:
             (self._folder / "new").unlink(missing_ok=True)
             sync_folder(self._folder)
 
-    def outrank(self) -> None:
+    def raise_ballots(self) -> None:
         """Raise this disk's ballots above all others, so that its values win over those of lost voters.
 
         Raises OSError or ValueError.
@@ -80,7 +80,7 @@ class VoterDisk:
         replace_file(path, f"{text}\n{zlib.crc32(text.encode()):08x}\n".encode())
 
 
-def agreed(roll: Roll) -> Roll:
+def roll_for_registers(roll: Roll) -> Roll:
     """The roll as registers use it: a majority is enough, even if the farm's first roll requires all voters."""
     return roll.founded() if roll.since == NO_BALLOT else roll
 

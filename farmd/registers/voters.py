@@ -18,7 +18,7 @@ from typing import Any
 
 from farmd.base.errors import PeerError, reason
 from farmd.model.nodes import NodeId
-from farmd.registers.copying import Rewrite
+from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.store import ANSWER_S, StoredValue
 from farmd.registers.voter import VoterAnswer, VoterAsk
@@ -40,7 +40,7 @@ class VoterConnections:
         self._lines = [_VoterConnection(voter, place, tls, server_name) for voter, place in places.items()]
         self._asked: set[_Asked] = set()
 
-    async def carry_out(self, caller: Change | Rewrite, within_s: float = ANSWER_S) -> None:
+    async def carry_out(self, caller: Change | CopyRegisters, within_s: float = ANSWER_S) -> None:
         """Ask until `caller` is done. Raises PeerError after `within_s`; the change may still take effect."""
         before = set(self._asked)
         try:
@@ -63,7 +63,7 @@ class VoterConnections:
         for line in self._lines:
             await line.close()
 
-    async def _round(self, caller: Change | Rewrite) -> None:
+    async def _round(self, caller: Change | CopyRegisters) -> None:
         """Ask all voters, and return as soon as `caller` has its next question.
 
         A slow voter gets that question later.

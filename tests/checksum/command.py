@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checksum engine by itself, for tests that kill it and for the figures beside rsync.
 
-    python -m tests.checksum.command sync|verify SOURCE TARGET [--record PATH] [--quick] [--resume] ...
+    python -m tests.checksum.command sync|verify SOURCE TARGET [--memo PATH] [--quick] [--resume] ...
     python -m tests.checksum.command serve SOURCE --listen ADDRESS:PORT
 
 SOURCE of the first form may be tcp://ADDRESS:PORT, where the second one waits. Nothing is encrypted.
@@ -49,13 +49,13 @@ def _words() -> argparse.Namespace:
         one = verbs.add_parser(verb)
         one.add_argument("source")
         one.add_argument("target", type=Path)
-        one.add_argument("--quick", action="store_true", help="believe the record of the last sync")
+        one.add_argument("--quick", action="store_true", help="believe the memo of the last sync")
         one.add_argument("--resume", action="store_true", help="skip what an interrupted sync has verified")
     serve = verbs.add_parser("serve")
     serve.add_argument("source", type=Path)
     serve.add_argument("--listen", required=True)
     for one in verbs.choices.values():
-        one.add_argument("--record", help="path prefix of the records; .source and .target are added")
+        one.add_argument("--memo", help="path prefix of the memos; .source and .target are added")
         one.add_argument("--threads", type=int, default=os.cpu_count() or 2)
         one.add_argument("--rate", type=int, default=0, help="bytes a second that the source sends at most")
     return parser.parse_args()
@@ -64,7 +64,7 @@ def _words() -> argparse.Namespace:
 def _options(words: argparse.Namespace, root: Path, end: str) -> Options:
     return Options(
         root=root,
-        record=Path(f"{words.record}.{end}") if words.record else None,
+        memo=Path(f"{words.memo}.{end}") if words.memo else None,
         mode=PassMode.VERIFY if words.verb == "verify" else PassMode.SYNC,
         reads=Reads.QUICK if getattr(words, "quick", False) else Reads.CONTENTS,
         threads=words.threads,

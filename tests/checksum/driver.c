@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// One end of a run, for the sanitizers: driver source|target ROOT FD RECORD|- MODE PASS RESUME
+// One end of a run, for the sanitizers: driver source|target ROOT FD MEMO|- MODE PASS RESUME
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -19,7 +19,7 @@ int main(int count, char **words)
 	signal(SIGPIPE, SIG_IGN);
 	options.root_fd = open(words[2], O_RDONLY | O_DIRECTORY);
 	options.in_fd = options.out_fd = atoi(words[3]);
-	options.record_path = strcmp(words[4], "-") ? words[4] : NULL;
+	options.memo_path = strcmp(words[4], "-") ? words[4] : NULL;
 	options.mode = (uint32_t)atoi(words[5]);
 	options.reads = (uint32_t)atoi(words[6]);
 	options.resume = (uint32_t)atoi(words[7]);

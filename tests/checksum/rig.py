@@ -20,21 +20,21 @@ LONG = bool(os.environ.get("FARMD_CHECKSUM_LONG"))
 """`make mirror` sets it: more seeds, more kills, a fuzzer. Otherwise each property is shown once, in seconds."""
 
 
-def run(source: Path, target: Path, options: Options | None = None, record: Path | None = None) -> Outcome:
+def run(source: Path, target: Path, options: Options | None = None, memo: Path | None = None) -> Outcome:
     """One whole run; the target's options count. Raises what the target raises."""
     ends = options or Options(target)
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        return run_over(source, target, ends, record, ours, theirs)
+        return run_over(source, target, ends, memo, ours, theirs)
 
 
 def run_over(
-    source: Path, target: Path, options: Options, record: Path | None, ours: socket.socket, theirs: socket.socket
+    source: Path, target: Path, options: Options, memo: Path | None, ours: socket.socket, theirs: socket.socket
 ) -> Outcome:
     """The same, over two connected sockets."""
 
     def named(end: str) -> Path | None:
-        return record.with_name(f"{record.name}.{end}") if record else None
+        return memo.with_name(f"{memo.name}.{end}") if memo else None
 
     def serve() -> None:
         try:
@@ -43,8 +43,8 @@ def run_over(
             failures.append(error)
 
     failures: list[FarmError] = []
-    giving = ChecksumRun(replace(options, root=source, record=named("source")))
-    taking = ChecksumRun(replace(options, root=target, record=named("target")))
+    giving = ChecksumRun(replace(options, root=source, memo=named("source")))
+    taking = ChecksumRun(replace(options, root=target, memo=named("target")))
     thread = threading.Thread(target=serve)
     thread.start()
     try:

@@ -42,8 +42,8 @@ def test_excluded_names_stay_as_they_are_on_both_sides(tmp_path: Path, reads: Re
     (source / "logs/new/file").write_text("copied")
     (target / "extra").write_text("deleted")
     options = Options(target, excluded=PATTERNS, reads=reads)
-    record = tmp_path / "record"
-    run(source, target, options, record)
+    memo = tmp_path / "memo"
+    run(source, target, options, memo)
     for name in ("kept.tmp", "cache/deep/file", "logs/old/file", "logs/new/x.tmp"):
         assert (source / name).read_text() == "of source"
         assert (target / name).read_text() == "of target"

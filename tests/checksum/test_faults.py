@@ -30,17 +30,17 @@ def command(source: Path, target: Path, *words: str) -> subprocess.Popen[bytes]:
 @pytest.mark.parametrize("seed", range(6 if LONG else 1))
 def test_kill_nine_in_the_middle_and_resume(pair: tuple[Path, Path], seed: int) -> None:
     source, target = pair
-    record = str(source.parent / "record")
+    memo = str(source.parent / "memo")
     Maker(seed).grow(source, 80)
     for number in range(30 if LONG else 10):
         (source / f"big{number}").write_bytes(os.urandom(2_000_000))
     chance = random.Random(seed)
     time.sleep(0.1)
     for _ in range(4 if LONG else 2):
-        with command(source, target, "--record", record, "--resume", "--rate", "40000000") as process:
+        with command(source, target, "--memo", memo, "--resume", "--rate", "40000000") as process:
             time.sleep(0.15 + chance.random())
             process.kill()
-    with command(source, target, "--record", record, "--resume") as process:
+    with command(source, target, "--memo", memo, "--resume") as process:
         _, errors = process.communicate(timeout=120)
     assert (process.returncode, errors) == (0, b"")
     assert differences(source, target) == []
@@ -48,14 +48,14 @@ def test_kill_nine_in_the_middle_and_resume(pair: tuple[Path, Path], seed: int) 
 
 def test_what_an_interrupted_run_verified_is_not_read_again(tmp_path: Path) -> None:
     with disk(tmp_path, 256) as mount:
-        source, target, record = mount / "source", mount / "target", mount / "record"
+        source, target, memo = mount / "source", mount / "target", mount / "memo"
         for number in range(40):
             (source / f"d{number}").mkdir(parents=True)
             (source / f"d{number}" / "f").write_bytes(os.urandom(500_000))
         target.mkdir()
         time.sleep(0.1)
-        stopped = ChecksumRun(Options(target, record.with_name("record.target"), rate_bytes_s=20_000_000))
-        giving = ChecksumRun(Options(source, record.with_name("record.source"), rate_bytes_s=20_000_000))
+        stopped = ChecksumRun(Options(target, memo.with_name("memo.target"), rate_bytes_s=20_000_000))
+        giving = ChecksumRun(Options(source, memo.with_name("memo.source"), rate_bytes_s=20_000_000))
         ours, theirs = socket.socketpair()
 
         def give() -> None:
@@ -74,7 +74,7 @@ def test_what_an_interrupted_run_verified_is_not_read_again(tmp_path: Path) -> N
         stopped.close()
         giving.close()
 
-        outcome = run(source, target, Options(target, resume=True), record)
+        outcome = run(source, target, Options(target, resume=True), memo)
 
         assert outcome.progress.bytes_differing <= 26 * 500_000
         assert outcome.progress.bytes_hashed <= 26 * 500_000
@@ -90,14 +90,14 @@ def stop_when_dirs_are_done(one: ChecksumRun, count: int) -> None:
 def test_a_change_between_two_attempts_is_not_taken_for_verified(tmp_path: Path) -> None:
     """The first attempt verified the old contents, the second ended before it came there."""
     with disk(tmp_path, 128) as mount:
-        source, target, record = mount / "source", mount / "target", mount / "record"
+        source, target, memo = mount / "source", mount / "target", mount / "memo"
         source.mkdir()
         target.mkdir()
         (source / "f").write_bytes(os.urandom(3_000_000))
         time.sleep(0.1)
-        run(source, target, Options(target), record)
+        run(source, target, Options(target), memo)
         for end in ("source", "target"):
-            (mount / f"record.{end}").rename(mount / f"record.{end}.partial")
+            (mount / f"memo.{end}").rename(mount / f"memo.{end}.partial")
         info = (source / "f").stat()
         (source / "f").write_bytes(os.urandom(3_000_000))
         os.utime(source / "f", ns=(0, info.st_mtime_ns))
@@ -107,9 +107,9 @@ def test_a_change_between_two_attempts_is_not_taken_for_verified(tmp_path: Path)
             return data if offset < 300 else bytes(len(data))  # the folders' digests pass, the list does not
 
         with proxied(cut) as (ours, theirs), pytest.raises(FarmError):
-            run_over(source, target, Options(target, resume=True), record, ours, theirs)
+            run_over(source, target, Options(target, resume=True), memo, ours, theirs)
 
-        run(source, target, Options(target, resume=True), record)
+        run(source, target, Options(target, resume=True), memo)
         assert differences(source, target) == []
 
 

@@ -45,10 +45,10 @@ def end(program: Path, *words: object, fd: int) -> subprocess.Popen[str]:
 def both(program: Path, source: Path, target: Path, mode: int = 0, passes: int = 0) -> str:
     """What the target says at its end; neither end may have broken a rule."""
     ours, theirs = socket.socketpair()
-    record = source.parent / "record"
+    memo = source.parent / "memo"
     with ours, theirs:
-        first = end(program, "source", source, theirs.fileno(), f"{record}.s", mode, passes, 0, fd=theirs.fileno())
-        second = end(program, "target", target, ours.fileno(), f"{record}.t", mode, passes, 0, fd=ours.fileno())
+        first = end(program, "source", source, theirs.fileno(), f"{memo}.s", mode, passes, 0, fd=theirs.fileno())
+        second = end(program, "target", target, ours.fileno(), f"{memo}.t", mode, passes, 0, fd=ours.fileno())
     said, complaints = second.communicate(timeout=120)
     _, others = first.communicate(timeout=120)
     assert (complaints, others) == ("", "")

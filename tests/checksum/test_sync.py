@@ -37,16 +37,16 @@ def test_random_trees_become_equal(pair: tuple[Path, Path], seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(100, 105 if LONG else 102))
-def test_random_trees_with_records_become_equal_in_quick_passes(pair: tuple[Path, Path], seed: int) -> None:
+def test_random_trees_with_memos_become_equal_in_quick_passes(pair: tuple[Path, Path], seed: int) -> None:
     source, target = pair
-    record = source.parent / "record"
+    memo = source.parent / "memo"
     maker = Maker(seed)
     maker.grow(source, 60)
-    run(source, target, record=record)
+    run(source, target, memo=memo)
     for _ in range(5):
         maker.change(source, 8)
         maker.change(target, 3)
-        run(source, target, Options(target, reads=Reads.QUICK), record)
+        run(source, target, Options(target, reads=Reads.QUICK), memo)
         assert differences(source, target) == []
 
 

@@ -355,7 +355,7 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         two.ctl("start")
         one.ctl("promote", "--accept", "first")
         status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
-        assert "['data', 'wal'] there" in status["trouble"]
+        assert "the peer has the directories data, wal" in status["trouble"]
         assert (two.state / "m" / BACKING / "log/own").exists()
 
 

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from farmd.model.view import Roll
 from farmd.registers import copying, majority
-from farmd.registers.copying import Rewrite
+from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Answers, Change, roll_in_force
 from farmd.registers.voter import Voter, VoterAnswer, VoterAsk
 from tests.sim.patching import Patch
@@ -55,7 +55,7 @@ def _all_count(roll: Roll, answers: Answers) -> bool:
     return roll.quorum(answers.keys())
 
 
-def _copies_nothing(self: Rewrite) -> None:
+def _copies_nothing(self: CopyRegisters) -> None:
     self._roll = roll_in_force(self._seen)
 
 
@@ -66,7 +66,7 @@ def _says_no(self: Change) -> bool | None:
 PATCHES: dict[RegisterMutant, list[Patch]] = {
     RegisterMutant.READ_ONLY: [(Change, "_after_look", _believes_the_newest)],
     RegisterMutant.PROMISE_IN_MEMORY: [(Voter, "answer", _forgets_promises)],
-    RegisterMutant.NOTHING_COPIED: [(Rewrite, "_find_names", _copies_nothing)],
+    RegisterMutant.NOTHING_COPIED: [(CopyRegisters, "_find_names", _copies_nothing)],
     RegisterMutant.NEW_DISK_COUNTS: [(module, "majority_remembers", _all_count) for module in (majority, copying)],
     RegisterMutant.UNKNOWN_IS_NO: [(Change, "granted", property(_says_no))],
 }

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, Ballot, Roll, Voters
-from farmd.registers.copying import Rewrite
+from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.voter import Cell, Voter, VoterAnswer, VoterAsk
 
@@ -69,7 +69,7 @@ class Operation:
         return self.change.granted if self.ended is not None else None
 
 
-Caller = Change | Rewrite
+Caller = Change | CopyRegisters
 
 
 class RegisterWorld:
@@ -86,7 +86,7 @@ class RegisterWorld:
         self.post: list[tuple[NodeId, Caller, VoterAsk | VoterAnswer]] = []
         self.running: list[Operation] = []
         self.history: list[Operation] = []
-        self.copies: dict[NodeId, Rewrite] = {}
+        self.copies: dict[NodeId, CopyRegisters] = {}
         """What a disk waits for before it takes a roll, or counts again."""
         self.wanted: dict[NodeId, Roll] = {}
         """Which roll that is."""
@@ -189,11 +189,11 @@ class RegisterWorld:
         self.history += self.running
         self.running = []
         self.wanted.pop(lost, None)
-        self.copies[lost] = Rewrite(self._draw)
+        self.copies[lost] = CopyRegisters(self._draw)
         for name in self.copies:  # As nothing goes on that began before.
             needed = frozenset[NodeId]() if name in self.wanted else frozenset({name})
             settled = self.wanted[name].settled if name in self.wanted else NO_BALLOT
-            self.copies[name] = Rewrite(self._draw, settled, needed)
+            self.copies[name] = CopyRegisters(self._draw, settled, needed)
         rolls = [disk.roll for name, disk in self.disks.items() if name != lost and disk.roll != self.roll]
         in_force = self.roll if not rolls or self.rng.random() < 0.5 else rolls[0]
         roll = in_force if self._is_in_force(in_force) else self.disks[lost].roll
@@ -236,7 +236,7 @@ class RegisterWorld:
                 self._take(name)
             elif name not in self.copies:
                 self.wanted[name] = self.roll
-                self.copies[name] = Rewrite(self._draw, self.roll.settled)
+                self.copies[name] = CopyRegisters(self._draw, self.roll.settled)
 
     def _copied(self, name: NodeId) -> None:
         del self.copies[name]

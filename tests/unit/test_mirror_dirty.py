@@ -59,7 +59,7 @@ class DataPath:
 
     def write(self) -> None:
         """Lines reach the disk one by one; the power may go after each."""
-        if self.log.wants_snapshot:
+        if self.log.wants_dump:
             self.journal = self.log.bitmap()
             self.check()
         for line in self.log.drain():
@@ -206,7 +206,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
         log.reached(number)
         log.coarse(Zone(ZoneKind.INODE, b"file-%d" % number))
     assert log.everything
-    assert log.wants_snapshot
+    assert log.wants_dump
     assert log.bitmap().everything
     assert log.bitmap().marks == {}
     log.reached(20)
@@ -255,11 +255,11 @@ def test_a_journal_of_another_mirror_or_none_is_damaged(tmp_path: Path) -> None:
     assert load(tmp_path / "journal", bytes(16)) == Bitmap()
 
 
-def test_a_snapshot_follows_when_a_half_is_full(tmp_path: Path) -> None:
+def test_a_dump_follows_when_a_half_is_full(tmp_path: Path) -> None:
     file = JournalFile(tmp_path / "journal", MIRROR)
     file.begin(Bitmap())
     count = 0
-    while not file.wants_snapshot:
+    while not file.wants_dump:
         assert file.append([Mark(Zone(ZoneKind.INODE, b"h%d" % count), 1, False)])
         count += 1
     assert file.begin(file.read())
@@ -291,7 +291,7 @@ def test_only_what_counts_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("torn", [0, 1, 2])
-def test_a_snapshot_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path, torn: int) -> None:
+def test_a_dump_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path, torn: int) -> None:
     """The newer half is looked at first; it does not count before its last block is there."""
     file = JournalFile(tmp_path / "journal", MIRROR)
     older, newer = Bitmap(), Bitmap()

@@ -139,9 +139,9 @@ def _applied(*batches: list[Line]) -> Bitmap:
 @settings(max_examples=40, deadline=None)
 @given(LINES, st.lists(LINES, max_size=4), st.data())
 def test_every_prefix_of_the_writes_gives_a_cover_of_what_was_in_use(
-    snapshot: list[Line], batches: list[list[Line]], data: st.DataObject
+    dump: list[Line], batches: list[list[Line]], data: st.DataObject
 ) -> None:
-    before = _applied(snapshot)
+    before = _applied(dump)
     blocks, place = journal.begin(MIRROR, 1, Bitmap())
     first = [*blocks, *journal.append(MIRROR, place, before.lines())[0]]
     blocks, place = journal.begin(MIRROR, 2, before)

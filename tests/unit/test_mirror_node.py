@@ -17,7 +17,7 @@ import pytest
 from farmd.base.errors import KernelError
 from farmd.base.line import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
-from farmd.mirror.connection.control import Control
+from farmd.mirror.connection.control import KIND, Control
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.arbiters import Arbiter
@@ -128,7 +128,7 @@ def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(mes
         reader = asyncio.StreamReader()
         reader.feed_data(len(message).to_bytes(4, "little") + message)
         writer = SimpleNamespace(write=lambda _: None, transport=SimpleNamespace(abort=lambda: None))
-        return await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said["shell"])
+        return await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said[KIND])
 
     assert asyncio.run(check()).startswith("the connection broke (")
 
@@ -196,7 +196,7 @@ def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is
 
     async def start() -> None:
         snapshot = CopySnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
-        snapshot.remove_rest()
+        snapshot.remove_leftovers()
         assert await snapshot.make(None)
 
     asyncio.run(start())
@@ -258,7 +258,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
-    monkeypatch.setattr("farmd.mirror.node.shell._GIVES_WAY_S", 0.2)
+    monkeypatch.setattr("farmd.mirror.node.shell._CLAIM_DELAY_S", 0.2)
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), Occasion.ALONE), ordered=False)
 
     async def run() -> None:
@@ -269,13 +269,13 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
         await NodeCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
         assert connection.lost
         (said,) = connection.said
-        primary.peer.handlers[said["shell"]](said)
+        primary.peer.handlers[said[KIND]](said)
         asked = asyncio.create_task(primary._ask_arbiter(claim))
         await asyncio.sleep(0.1)
         arbiter.claim.assert_not_called()
         await asked
         arbiter.claim.assert_called_once()
-        primary.peer.handlers[said["shell"]](said)
+        primary.peer.handlers[said[KIND]](said)
         primary.post(PeerConnected(0))  # It is back.
         for _ in range(2):
             await primary._step()

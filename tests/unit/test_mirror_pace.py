@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from farmd.mirror.resync.pace import LEARN_AFTER, START_BYTES_S, Controller, Pace, TokenBucket
+from farmd.mirror.resync.pace import LEARN_AFTER, START_BYTES_S, Controller, Pace, RateLimiter
 
 MIB = 1 << 20
 
@@ -154,7 +154,7 @@ def test_an_administrators_limit_holds_below_the_floor_too() -> None:
 
 
 def test_the_bucket_lets_through_what_the_rate_allows() -> None:
-    bucket, now_ns, sent = TokenBucket(0), 0, 0
+    bucket, now_ns, sent = RateLimiter(0), 0, 0
     while now_ns < 10_000_000_000:
         bucket = bucket.filled(now_ns, 10 * MIB)
         if bucket.wait_ns(10 * MIB) == 0:

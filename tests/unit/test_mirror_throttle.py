@@ -25,7 +25,7 @@ FLOOR = Pace().floor_bytes_s
 class Work:
     """A resync that notes what it was told."""
 
-    gives_way: bool = True
+    may_be_throttled: bool = True
     ceiling_bytes_s: int = 0
     rates: list[int] = field(default_factory=list)
 
@@ -69,13 +69,13 @@ async def _until(node: Node, looks: int) -> None:
 
 def test_a_resync_gives_way_and_goes_on_when_nobody_writes() -> None:
     async def run() -> None:
-        node = Node(Work(gives_way=False))
+        node = Node(Work(may_be_throttled=False))
         governor = Throttle(_config(), node.stats, node.work)  # type: ignore[arg-type]
         task = asyncio.create_task(governor.run())
         await _until(node, 5)
         assert (node.work.rates, governor.shown()) == ([], None)
 
-        node.work.gives_way, node.write_us = True, 9000
+        node.work.may_be_throttled, node.write_us = True, 9000
         await _until(node, 7)
         assert min(node.work.rates) == FLOOR
         shown = governor.shown()
@@ -90,7 +90,7 @@ def test_a_resync_gives_way_and_goes_on_when_nobody_writes() -> None:
         await _until(node, 3)
         assert node.work.rates[-1] == 5 << 20
 
-        node.work.gives_way = False
+        node.work.may_be_throttled = False
         told = await _settled(node)
         await _until(node, 5)
         assert (len(node.work.rates), governor.shown()) == (told, None)

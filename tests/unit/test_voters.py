@@ -26,7 +26,7 @@ from farmd.mirror.connection.keys import WITNESS, Keys, make
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.rules import at_port
 from farmd.model.view import Ballot, Roll, Voters, first_roll, roll_of_one
-from farmd.registers.copying import Rewrite
+from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.server import RegisterServer
 from farmd.registers.store import StoredValue
@@ -124,7 +124,7 @@ def test_registers_go_along_with_the_voters_and_onto_a_new_disk(folder: Path, mo
             lost = frozenset({ALL})
             (folder / "state3/registers/cells" / NAME).unlink(missing_ok=True)
             _disk(folder, NodeId(3)).forget(lost)
-            await voters.carry_out(Rewrite(random_bits, needed=frozenset({NodeId(3)})))
+            await voters.carry_out(CopyRegisters(random_bits, needed=frozenset({NodeId(3)})))
             _disk(folder, NodeId(3)).forget(frozenset())
 
             both = first_roll(ALL).founded().adding(Ballot(5, NodeId(1), BootId(1)), frozenset({NodeId(3)}))
@@ -168,7 +168,7 @@ def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_others_are
                 known = await asyncio.to_thread(store.swap, NAME, known, b"the lost ones know it")
 
         alone = roll_of_one(NodeId(1), first_roll(ALL).since)
-        _disk(folder, NodeId(1)).outrank()
+        _disk(folder, NodeId(1)).raise_ballots()
         _take(folder, NodeId(1), alone)
         async with _asking(folder, NodeId(1)) as (_, store):
             last = await asyncio.to_thread(store.read, NAME)

@@ -38,11 +38,11 @@ class JournalWriter(Protocol):
     """The journal's file (`journalfile`). What a method writes is durable on return. False: no room for it."""
 
     @property
-    def wants_snapshot(self) -> bool:
+    def wants_dump(self) -> bool:
         """It is time for `begin`."""
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Replace all lines by this snapshot."""
+        """Replace all lines by this dump."""
 
     def append(self, lines: Sequence[Line]) -> bool:
         """Add lines."""
@@ -93,8 +93,8 @@ class ActivityLog:
         """New lines for the journal."""
         self._written = Bitmap()
         """What the journal says once it has `_lines`, too."""
-        self.wants_snapshot = False
-        """The next write to the journal must be a snapshot (`bitmap`): new lines are not enough."""
+        self.wants_dump = False
+        """The next write to the journal must be a dump (`bitmap`): new lines are not enough."""
         if bitmap is not None:
             self._recover(bitmap)
 
@@ -139,7 +139,7 @@ class ActivityLog:
         """Forget all zones and say "everything" instead: the next resync must compare all of both copies."""
         self._everything = self._number
         self._forget_zones()
-        self.wants_snapshot = True
+        self.wants_dump = True
 
     # ---- the peer ----
 
@@ -170,7 +170,7 @@ class ActivityLog:
         This node has not synced what it received as secondary, and a power loss could take that.
         """
         self._covers_unsynced = True
-        self.wants_snapshot = True
+        self.wants_dump = True
 
     def received_is_synced(self) -> None:
         """What this node received as secondary is on its disk now."""
@@ -217,8 +217,8 @@ class ActivityLog:
         self._unlogged.clear()
 
     def write_to(self, journal: JournalWriter) -> None:
-        """Write the new lines, or a snapshot, to the journal. Then the waiting changes may begin. Raises OSError."""
-        if not self.wants_snapshot and not journal.wants_snapshot:
+        """Write the new lines, or a dump, to the journal. Then the waiting changes may begin. Raises OSError."""
+        if not self.wants_dump and not journal.wants_dump:
             lines = self.drain()
             if not lines or journal.append(lines):
                 return
@@ -232,8 +232,8 @@ class ActivityLog:
         return lines
 
     def bitmap(self) -> Bitmap:
-        """The snapshot for the journal. It replaces all lines so far."""
-        self.wants_snapshot = False
+        """The dump for the journal. It replaces all lines so far."""
+        self.wants_dump = False
         self._lines = []
         used = {zone.handle for zone in self._last_event}
         self._last_seen = {handle: where for handle, where in self._last_seen.items() if handle in used}

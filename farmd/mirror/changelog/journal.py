@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
-A half holds one *edition*: a snapshot of the whole bitmap, then lines that change it. When the half is full, the next
-edition begins in the other half. The reader takes the newest half whose snapshot is whole, and applies its blocks up to
+A half holds one *edition*: a dump of the whole bitmap, then lines that change it. When the half is full, the next
+edition begins in the other half. The reader takes the newest half whose dump is whole, and applies its blocks up to
 the first bad one. No block is written twice in one edition, so a torn write spoils only a block on which no change
 relied.
 
@@ -31,7 +31,7 @@ from farmd.mirror.changelog.zones import (
 BLOCK_BYTES = 4096
 _MAGIC = b"FZJ2"
 _HEAD = struct.Struct("<4sI16sQIIH2x")
-"""Magic, CRC-32 of what follows, mirror, edition, block number, blocks in the snapshot, bytes of lines."""
+"""Magic, CRC-32 of what follows, mirror, edition, block number, blocks in the dump, bytes of lines."""
 _CRC_END = 8
 _LINE = struct.Struct("<BBHHI")
 """Kind (0: EverythingMark, 255: LastSeen, else the ZoneKind), flags, bytes of handle, bytes of mask, zone's number."""
@@ -51,8 +51,8 @@ class BlockPosition:
 
     edition: int
     number: int
-    snapshot: int
-    """How many blocks this edition's snapshot has. With it a reader can tell whether some are missing."""
+    dump_blocks: int
+    """How many blocks this edition's dump has. With it a reader can tell whether some are missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class Block:
 
 
 def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], BlockPosition]:
-    """The blocks of the snapshot that begins an edition, and the position after them."""
+    """The blocks of the dump that begins an edition, and the position after them."""
     chunks = list(_chunks(bitmap.lines())) or [b""]
     blocks = [_block(mirror, BlockPosition(edition, number, len(chunks)), chunk) for number, chunk in enumerate(chunks)]
     return blocks, BlockPosition(edition, len(chunks), len(chunks))
@@ -75,7 +75,7 @@ def append(mirror: bytes, position: BlockPosition, lines: Sequence[Line]) -> tup
     blocks = []
     for chunk in _chunks(lines):
         blocks.append(_block(mirror, position, chunk))
-        position = BlockPosition(position.edition, position.number + 1, position.snapshot)
+        position = BlockPosition(position.edition, position.number + 1, position.dump_blocks)
     return blocks, position
 
 
@@ -87,13 +87,13 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
     """The bitmap that the file holds, and the position after its last good block.
 
     After a crash that position may hold a torn block, so the writer must begin a new edition instead of appending.
-    Raises JournalDamaged if neither half has a whole snapshot of this mirror.
+    Raises JournalDamaged if neither half has a whole dump of this mirror.
     """
     for half in sorted(halves, key=lambda each: _edition(mirror, each), reverse=True):
         found = _read_half(mirror, half())
         if found is not None:
             return found
-    raise JournalDamaged("no half of the journal has a whole snapshot of this mirror")
+    raise JournalDamaged("no half of the journal has a whole dump of this mirror")
 
 
 def blocks_of(half: bytes) -> Half:
@@ -102,7 +102,7 @@ def blocks_of(half: bytes) -> Half:
 
 
 def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
-    head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.snapshot, len(chunk))
+    head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.dump_blocks, len(chunk))
     data = (head + chunk).ljust(BLOCK_BYTES, b"\0")
     crc = zlib.crc32(data[_CRC_END:])
     return Block(position, data[:4] + struct.pack("<I", crc) + data[_CRC_END:])
@@ -115,7 +115,7 @@ def _edition(mirror: bytes, half: Half) -> int:
 
 
 def _read_half(mirror: bytes, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
-    """The bitmap, and the position after the last good block; None if the snapshot is not whole."""
+    """The bitmap, and the position after the last good block; None if the dump is not whole."""
     bitmap = Bitmap()
     position: BlockPosition | None = None
     for number, data in enumerate(half):
@@ -124,7 +124,7 @@ def _read_half(mirror: bytes, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosit
             break
         position = block[0]
         bitmap.apply(_lines(block[1]))
-    if position is None or position.number < position.snapshot:
+    if position is None or position.number < position.dump_blocks:
         return None
     return bitmap, position
 
@@ -133,10 +133,10 @@ def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition,
     """The position after block `number` of a half, and the packed lines in the block; None if the block is bad."""
     if len(data) < BLOCK_BYTES:
         return None
-    magic, crc, owner, edition, at, snapshot, length = _HEAD.unpack_from(data)
+    magic, crc, owner, edition, at, dump_blocks, length = _HEAD.unpack_from(data)
     if magic != _MAGIC or owner != mirror or at != number or zlib.crc32(data[_CRC_END:]) != crc:
         return None
-    return BlockPosition(edition, number + 1, snapshot), data[_HEAD.size : _HEAD.size + length]
+    return BlockPosition(edition, number + 1, dump_blocks), data[_HEAD.size : _HEAD.size + length]
 
 
 def _chunks(lines: Sequence[Line]) -> Iterator[bytes]:

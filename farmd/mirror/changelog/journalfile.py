@@ -44,12 +44,12 @@ class JournalFile:
             yield from journal.blocks_of(data)()
 
     @property
-    def wants_snapshot(self) -> bool:
+    def wants_dump(self) -> bool:
         """The half in use is more than three quarters full."""
         return self._position.number > _HALF_BLOCKS * 3 // 4
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Begin a new edition with a snapshot of `bitmap`. False: it is too large, and nothing was written."""
+        """Begin a new edition with a dump of `bitmap`. False: it is too large, and nothing was written."""
         return self._write(*journal.begin(self._mirror, self._position.edition + 1, bitmap), _HALF_BLOCKS // 2)
 
     def append(self, lines: Sequence[Line]) -> bool:

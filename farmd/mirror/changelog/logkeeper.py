@@ -71,7 +71,7 @@ class LogKeeper:
         self._is_checkpointed = False
         """The last checkpoint succeeded."""
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
-        self._log.wants_snapshot = True
+        self._log.wants_dump = True
         self._log.write_to(self._file)
         self._threads = [
             threading.Thread(target=self._take_events, name="mirror-log"),

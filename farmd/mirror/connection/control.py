@@ -14,6 +14,8 @@ from farmd.base.line import Message
 _LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024
 """The longest message."""
+KIND = "shell"
+"""The field that names the kind of a message between the two agents. Messages of the core do not have it."""
 
 
 class Control:

@@ -21,7 +21,7 @@ from farmd.base.errors import PeerError
 from farmd.base.line import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig, address
-from farmd.mirror.connection.control import MAX_BYTES, Control
+from farmd.mirror.connection.control import KIND, MAX_BYTES, Control
 from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode, encode
@@ -63,7 +63,7 @@ class MirrorPeer:
         self.on_socket: Callable[[ConnectionKind, int, socket.socket], None] = lambda _, __, sock: sock.close()
         """Takes the connections that are not for control, with their tokens."""
         self.handlers: dict[str, Callable[[Message], None]] = {}
-        """The handler for each kind of message from the peer's shell."""
+        """The handler for each kind of message from the peer's agent."""
         self.control: Control | None = None
         """The present control connection; None while the peer is lost."""
         self.session = 0
@@ -117,7 +117,7 @@ class MirrorPeer:
             if isinstance(said, Hello):
                 self.hello = said
             self._post(on.PeerSaid(self.session, said))
-        elif (handle := self.handlers.get(message["shell"])) is not None:
+        elif (handle := self.handlers.get(message[KIND])) is not None:
             handle(message)
 
     # ---- connections to the peer ----

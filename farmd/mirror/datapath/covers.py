@@ -32,7 +32,7 @@ from farmd.mirror.datapath.kernelmounts import (
     bind_below,
     bind_read_only,
     layers,
-    mount_room,
+    mount_empty_tmpfs,
     mount_tmpfs,
     mounted_in,
     top,
@@ -82,7 +82,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
     close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
-        mount_room(folder / APART)
+        mount_empty_tmpfs(folder / APART)
     for each in config.directories:
         place, readable = backing(folder, each), copy(folder, each)
         with _explained(Path(each.path)):

@@ -174,7 +174,7 @@ def mount_tmpfs(name: str, directory: Path, files: Mapping[str, str]) -> None:
     _mount(None, directory, None, flags | _REMOUNT | _READ_ONLY, "size=64k,mode=0555")
 
 
-def mount_room(directory: Path) -> None:
+def mount_empty_tmpfs(directory: Path) -> None:
     """Mount an empty file system, in which other mounts can have their places. Raises OSError."""
     _mount("farmd-room", directory, "tmpfs", _NOSUID | _NODEV | _NOEXEC, "size=64k,mode=0700")
     _mount(None, directory, None, _PRIVATE)

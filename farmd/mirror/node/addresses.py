@@ -17,6 +17,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.line import Message
 from farmd.config.mirrorfile import load
+from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.shell import Shell
 from farmd.mirror.protocol.acks import AckGate
@@ -72,7 +73,7 @@ class AddressWatch:
         if control is not None:
             # Only a peer with an older farmd reads `wants`. Without it, that peer assumes that this node cannot use a
             # `voters:` arbiter.
-            control.say({"shell": "register", "place": shell.config.arbiter, "wants": new.arbiter})
+            control.say({KIND: "register", "place": shell.config.arbiter, "wants": new.arbiter})
         if shell.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == shell.config.arbiter):
             return
         if time.monotonic() >= self._read_at_s:

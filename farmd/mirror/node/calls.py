@@ -11,6 +11,7 @@ from typing import Any
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.line import Message
 from farmd.base.tasks import Tasks
+from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.kernelmounts import users
 from farmd.mirror.node.disk import refuse_read_only
 from farmd.mirror.node.primary import DRAIN_S, FORCED_DRAIN_S
@@ -56,7 +57,7 @@ class NodeCalls:
         return is_replaced
 
     def _hear_question(self, question: Message) -> None:
-        self._tasks.start(self._hand_over(force=question["shell"] == "asks"))
+        self._tasks.start(self._hand_over(force=question[KIND] == "asks"))
 
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
@@ -78,11 +79,11 @@ class NodeCalls:
         if verb == "resync" and "rate_bytes_s" in body:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
-            self._shell.peer.say({"shell": "takes-over"})
+            self._shell.peer.say({KIND: "takes-over"})
             self._shell.peer.drop("the farm has lost its server")
             return {"text": _DONE[verb]}
         if verb in _QUESTIONS:
-            self._shell.peer.say({"shell": _QUESTIONS[verb]})
+            self._shell.peer.say({KIND: _QUESTIONS[verb]})
             return {"text": _DONE[verb]}
         order = self._order(verb, body)
         if isinstance(order, Demote | Stop):

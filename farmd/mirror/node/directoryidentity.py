@@ -34,15 +34,15 @@ class DirectoryIdentity:
     """Time of birth in nanoseconds since 1970; 0 if the file system keeps none."""
 
 
-def check(folder: Path, directories: Mapping[str, int], *, is_part: bool) -> None:
+def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:
     """Compare `directories` (descriptors by path) with the identities that `folder` remembers, and remember new ones.
 
-    `is_part`: the directories already hold a copy of the mirror, according to the node's record. Raises Refused if a
+    `holds_copy`: the directories already hold a copy of the mirror, according to the node's record. Raises Refused if a
     directory was replaced since then, and FarmError if the remembered identities cannot be read.
     """
     path = folder / FILE
     found = [identity(fd) for fd in directories.values()]
-    known = _read(path) if is_part else []
+    known = _read(path) if holds_copy else []
     for directory, now, before in zip(directories, found, known, strict=False):
         if now != before:
             raise _replaced(directory, folder, now, before)

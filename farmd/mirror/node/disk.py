@@ -18,7 +18,7 @@ from farmd.mirror.protocol.events import DiskRoom
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECORDS = "records"
-"""The folder for what the receiving process writes besides the copy: the checksum engine's records, and marks."""
+"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marks."""
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _LOOK_S = 1.0

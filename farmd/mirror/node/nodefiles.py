@@ -11,7 +11,7 @@ from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.node import directoryidentity, disk
-from farmd.mirror.node.nodejournal import REPAIRING
+from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 
 
@@ -28,16 +28,16 @@ class NodeFiles:
             self.image.drop()
         directories.clear(config, folder)
         self.record = disk.RecordFile(folder / "record")
-        is_part = self.record.record is not None and self.record.record.generation != BLANK
-        if is_part and not all(map(covers.is_covered, config.paths)):
+        holds_copy = self.record.record is not None and self.record.record.generation != BLANK
+        if holds_copy and not all(map(covers.is_covered, config.paths)):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
             # disk is mounted over the cover (`nofail`), and a database starts there. 3. This node covers it again. No
             # log names what the database has written.
-            replace_file(folder / REPAIRING, b"")
+            replace_file(folder / MUST_COMPARE_ALL, b"")
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
             """The bare directory, or one root over several of them."""
             self.records = disk.records(folder)
             """What the receiving process may write besides the copy."""
             with directories.opened(config, self.root) as found:
-                directoryidentity.check(folder, found, is_part=is_part)
+                directoryidentity.check(folder, found, holds_copy=holds_copy)

@@ -21,7 +21,7 @@ from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 
 FILE = "journal"
-REPAIRING = "repairing"
+MUST_COMPARE_ALL = "repairing"
 """While this file exists, the next resync must compare everything.
 
 It exists during a repair, because no log names half-repaired files. The node also makes it at its start if programs
@@ -56,7 +56,7 @@ class NodeJournal:
 
     def _bitmap(self) -> Bitmap | None:
         """What the journal holds; None if it does not name all differences."""
-        if self.is_repairing or self.is_untrusted:
+        if self.must_compare_all or self.is_untrusted:
             return None
         try:
             return load(self.path, self.owner)
@@ -81,10 +81,10 @@ class NodeJournal:
             raise
 
     def distrust(self) -> None:
-        """Mark the copy as untrusted: its disk failed a write. The records of compared files are deleted."""
+        """Mark the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
         self._untrusted.touch()
-        for record in self._untrusted.parent.glob("checksum*"):
-            record.unlink()
+        for memo in self._untrusted.parent.glob("checksum*"):
+            memo.unlink()
         sync_folder(self._untrusted.parent)
 
     @property
@@ -105,7 +105,7 @@ class NodeJournal:
 
     def end_repair(self) -> None:
         """The repair is complete, or the journal now says "everything"."""
-        if self.is_repairing:
+        if self.must_compare_all:
             self._repair_mark.unlink()
             sync_folder(self.path.parent)
 
@@ -126,8 +126,8 @@ class NodeJournal:
             self.covers_unsynced = True
 
     @property
-    def is_repairing(self) -> bool:
-        """Whether the file REPAIRING exists: a repair runs, or a comparison of everything is still due."""
+    def must_compare_all(self) -> bool:
+        """Whether the file MUST_COMPARE_ALL exists: a repair runs, or a comparison of everything is still due."""
         return self._repair_mark.exists()
 
     @property
@@ -136,7 +136,7 @@ class NodeJournal:
 
     @property
     def _repair_mark(self) -> Path:
-        return self.path.with_name(REPAIRING)
+        return self.path.with_name(MUST_COMPARE_ALL)
 
     def paths_that_differ(self, root: int) -> int:
         """Return a file in memory with the paths at which this copy may differ. The caller closes the descriptor."""

@@ -42,7 +42,7 @@ _LOOK_S = 1.0
 DRAIN_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_DRAIN_S = 1.0
-"""As DRAIN_S, for an order with `force`: the application has ended, but a user's shell may still use the directory."""
+"""As DRAIN_S, for an order with `force`: the application has ended, but a person may still work in the directory."""
 
 
 class PrimarySide:
@@ -111,7 +111,7 @@ class PrimarySide:
             directories.clear(self._config, self._folder)  # it may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
-        if journal.is_repairing:
+        if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
             try:

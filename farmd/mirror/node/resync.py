@@ -24,6 +24,7 @@ from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.base.handles import through
 from farmd.base.line import Message
 from farmd.config.mirrorfile import MirrorConfig
+from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node.primary import PrimarySide
@@ -86,21 +87,21 @@ class Resync:
     async def limit(self, rate_bytes_s: int) -> None:
         """Limit from now on how many bytes of contents resyncs send per second; 0: no limit."""
         self._rate = self.ceiling_bytes_s = rate_bytes_s
-        if self._checksum_pass is not None and self.gives_way:
+        if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s)
         await self._pace_log_resync(rate_bytes_s)
 
     @property
-    def gives_way(self) -> bool:
+    def may_be_throttled(self) -> bool:
         """Whether a resync or comparison runs while applications write, so that it may have to be throttled."""
         return self.running is not None and not self.running.suspends_changes
 
     async def pace(self, rate_bytes_s: int) -> None:
         """Limit how fast the running work sends, and in proportion how fast both nodes read; 0: no limit."""
         self._rate, reads = rate_bytes_s, READS * rate_bytes_s
-        if self._checksum_pass is not None and self.gives_way:
+        if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
-            self._peer.say({"shell": "pace", "read_bytes_s": reads})
+            self._peer.say({KIND: "pace", "read_bytes_s": reads})
         await self._pace_log_resync(rate_bytes_s)
 
     def _on_found(self, message: Message) -> None:
@@ -130,8 +131,8 @@ class Resync:
         if message["token"] in self._answers and self._checksum_pass is not None:
             self._target_progress = PassProgress.read(message["progress"])
 
-    def delete_records(self) -> None:
-        """Delete the checksum engine's records, so that the next pass reads every file."""
+    def delete_memos(self) -> None:
+        """Delete the checksum engine's memos, so that the next pass reads every file."""
         for path in self._records.glob("checksum*"):
             path.unlink()
 
@@ -152,8 +153,8 @@ class Resync:
         try:
             zones_token, token = _token(), _token()
             # Announce the stream first. That tells the target to replace its receiving process before the resync.
-            self._peer.say({"shell": "announce", "kind": "stream", "token": token, "epoch": epoch})
-            self._peer.say({"shell": "announce", "kind": "zones", "token": zones_token, "shape": self.config.shape})
+            self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
+            self._peer.say({KIND: "announce", "kind": "zones", "token": zones_token, "shape": self.config.shape})
             async with self._awaited(zones_token):
                 zones = await self._peer.call(ConnectionKind.ZONES, zones_token)
                 with zones, await self._peer.call(ConnectionKind.STREAM, token) as stream:
@@ -197,7 +198,7 @@ class Resync:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
         # Announced first, so that the peer does not take the end of the old stream for a failure.
-        self._peer.say({"shell": "announce", "kind": "stream", "token": token, "epoch": epoch})
+        self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
         if anew:
             await tree.end_stream()
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
@@ -217,11 +218,11 @@ class Resync:
         """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
         token = _token()
         for names in in_parts(only or (), lambda path: path):
-            self._peer.say({"shell": "names", "token": token, "paths": [path.hex() for path in names]})
+            self._peer.say({KIND: "names", "token": token, "paths": [path.hex() for path in names]})
         probe = PROBE_BYTES if mode is PassMode.DIFF else 0
         async with self._awaited(token) as answered:
             self._peer.say(
-                {"shell": "announce", "kind": "bulk", "token": token}
+                {KIND: "announce", "kind": "bulk", "token": token}
                 | {"mode": int(mode), "passes": int(reads), "probe": probe, "shape": self.config.shape}
                 | {"only": only is not None}
             )

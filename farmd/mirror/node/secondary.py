@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a node does as secondary: receives the primary's stream of changes and its resyncs, while the core allows it.
 
-Messages between the two agents, beside those of the core. The field `shell` names the kind:
+Messages between the two agents, beside those of the core. The field `KIND` names the kind:
 
     from the primary   announce   what the connection with this `token` is for: `kind`, and what that needs
                        names      `paths` that the comparison with this `token` looks at
@@ -31,6 +31,7 @@ from farmd.base.handles import through
 from farmd.base.line import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
+from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node.child import ChildProcess
@@ -166,7 +167,7 @@ class SecondarySide:
             refusal = "this node does not receive now"
         if refusal:
             sock.close()
-            self._say({"shell": "answer", "token": token, "error": refusal})
+            self._say({KIND: "answer", "token": token, "error": refusal})
         elif kind is ConnectionKind.STREAM:
             self.received = True
             self._tasks.start(self._receive_stream(sock, message))
@@ -181,8 +182,8 @@ class SecondarySide:
         if theirs == mine:
             return ""
         names = [name for name in mine | theirs if theirs.get(name) != mine.get(name)]
-        said = [f"{name}: {mine.get(name, 'one')} here, {theirs.get(name, 'one')} there" for name in names]
-        step = "while both servers are on, remove it, and then add it again"
+        said = [f"this node has {_setting(mine, name)}, the peer has {_setting(theirs, name)}" for name in names]
+        step = "while both servers are on, remove the mirror, and then add it again"
         return f"the two nodes were not created alike ({'; '.join(said)}): {step}"
 
     async def _receiver(self, *, changes: bool) -> ChildProcess:
@@ -213,7 +214,7 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "passes", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "record": f"{records}/checksum"}
         order["before"] = f"{records}/{self._snapshot.before.name}"
-        # The first pass reads all of an untrusted copy from the disk. Later passes may use its record.
+        # The first pass reads all of an untrusted copy from the disk. Later passes may use its memo.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
         if order["from_disk"]:
@@ -243,7 +244,7 @@ class SecondarySide:
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
         """Have the child do what `begin` orders. When that has ended, tell the primary how, and why if it failed."""
-        answer: Message = {"shell": "answer", "token": token}
+        answer: Message = {KIND: "answer", "token": token}
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:
             with sock:
@@ -302,9 +303,9 @@ class SecondarySide:
         match event["event"]:
             case "progress":
                 self.progress = PassProgress.read(event["progress"])
-                self._say({"shell": "progress", "token": event["token"], "progress": event["progress"]})
+                self._say({KIND: "progress", "token": event["token"], "progress": event["progress"]})
             case "found":
-                self._say({"shell": "found", "token": event["token"], "findings": event["findings"]})
+                self._say({KIND: "found", "token": event["token"], "findings": event["findings"]})
             case "passed" if event["token"] in self._outcomes and not self._outcomes[event["token"]].done():
                 result = {name: event[name] for name in event.keys() - {"event", "token"}}
                 self._outcomes[event["token"]].set_result(result)
@@ -318,3 +319,17 @@ class SecondarySide:
     def _stream_ended(self, child: ChildProcess, why: str) -> None:
         if child is self._child and child is not self._replaced:
             self._drop_peer(why)
+
+
+def _setting(shape: Message, name: str) -> str:
+    """One of the settings in `MirrorConfig.shape`, in words."""
+    value = shape.get(name)
+    listed = ", ".join(map(str, value)) if isinstance(value, list) else value
+    match name:
+        case "directories":
+            return f"the directories {listed}" if value else "a single directory"
+        case "exclude":
+            return f"the exclusions {listed}" if value else "no exclusions"
+        case "image":
+            return "an image" if value else "no image"
+    return f"{name} = {value}"

@@ -55,7 +55,7 @@ from farmd.model.nodes import NodeId
 
 _S = 1_000_000_000
 _RETRY_S = 1.0
-_GIVES_WAY_S = 2.0
+_CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
 _FAILED_BEFORE = "it accepted writes, and reported an error later"
 _log = logging.getLogger(__name__)
@@ -77,16 +77,18 @@ class Shell:
         self.post = self._queue.put_nowait
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
-        self._tasks, self._sessions = Tasks(self._task_failed), Tasks(self._task_failed)
-        """`_tasks` run until this node stops. `_sessions` are cancelled when the peer is lost."""
+        self._tasks = Tasks(self._task_failed)
+        """They run until this node stops."""
+        self._connection_tasks = Tasks(self._task_failed)
+        """They are cancelled when the peer is lost."""
         self._halted = False
         self._mount_error: FarmError | None = None
 
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)
-        self.peer.handlers["takes-over"] = self._give_way
+        self.peer.handlers["takes-over"] = self._delay_claim
         self._may_go_on = asyncio.Event()
-        """This node may ask the arbiter to go on without the peer. Not set while it gives way: see `_give_way`."""
+        """This node may ask the arbiter to go on without the peer. Not set while it gives way: see `_delay_claim`."""
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
@@ -97,7 +99,9 @@ class Shell:
         self.secondary.on_failed_disk = self._tell_of_failed_writes
         self.resync = Resync(config, keys, folder / disk.RECORDS, root, self.peer, self.primary.pace)
         self.throttle = Throttle(config, self.primary.stats, self.resync)
-        self.comparisons = Comparisons(self.resync, self.primary, self.post, self._sessions, self.order, self._epoch)
+        self.comparisons = Comparisons(
+            self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
+        )
         self.core = MirrorCore(
             _settings(config), files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64)
         )
@@ -106,7 +110,7 @@ class Shell:
         """Run until an order stops the node."""
         if (record := self.files.record.record) is not None and record.uptodate:
             self.arbiter.follow(record.generation)
-        self.snapshot.remove_rest()
+        self.snapshot.remove_leftovers()
         self._children.prepare()
         self.peer.listen()
         self._tasks.start(self.throttle.run())
@@ -121,7 +125,7 @@ class Shell:
             await self.primary.unmount()
             await self.secondary.stop()
             self._tasks.cancel()
-            self._sessions.cancel()
+            self._connection_tasks.cancel()
             await self._children.end()
             self.files.record.close()
             covers.close_copies(self.folder)
@@ -145,8 +149,8 @@ class Shell:
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
         # First end all work for that connection. The next connection may be there already: the core hears of it later.
-        self._sessions.cancel()
-        await self._sessions.wait()
+        self._connection_tasks.cancel()
+        await self._connection_tasks.wait()
         await self.primary.detach()
         self.secondary.let_go()
         commands = self.core.handle(boot_ns(), event)
@@ -192,9 +196,9 @@ class Shell:
                 await self.secondary.stop()
                 self._tell_if_unchanged()
             case do.StartResync():
-                self._sessions.start(self._resync_peer(command.session))
+                self._connection_tasks.start(self._resync_peer(command.session))
             case do.Checkpoint():
-                self._sessions.start(self.primary.checkpoint(command.session))
+                self._connection_tasks.start(self.primary.checkpoint(command.session))
             case do.Verify():
                 self.comparisons.verify(command)
             case do.Flush():
@@ -252,14 +256,14 @@ class Shell:
         finally:
             self._asking.discard(command)
 
-    def _give_way(self, _: Message) -> None:
+    def _delay_claim(self, _: Message) -> None:
         """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
 
         Otherwise: 1. only the link between the servers breaks; 2. this node goes on alone, though no client reaches it;
         3. the peer, which has the clients, is denied the register and cannot serve.
         """
         self._may_go_on.clear()
-        asyncio.get_running_loop().call_later(_GIVES_WAY_S, self._may_go_on.set)
+        asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self._may_go_on.set)
 
     # ---- the copy ----
 
@@ -329,7 +333,7 @@ class Shell:
             await self.primary.mark_everything()
         except FarmError as error:  # An OSError must stop the caller, which would rely on an incomplete log.
             self.post(on.LocalFailure(str(error)))
-        self.resync.delete_records()
+        self.resync.delete_memos()
         sync_folder(self.folder / disk.RECORDS)
 
     # ---- people ----

@@ -66,7 +66,7 @@ class CopySnapshot:
             self.before.unlink()
             sync_folder(self.before.parent)
 
-    def remove_rest(self) -> None:
+    def remove_leftovers(self) -> None:
         """At the node's start: remove what a crash has left of a snapshot that was half made or half removed."""
         if not self._path.exists():
             self._begin(self._remove)

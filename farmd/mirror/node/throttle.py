@@ -29,7 +29,7 @@ class Throttle:
     async def run(self) -> None:
         """Adjust the rate four times a second while there is work, until cancelled. Ends at once if switched off."""
         while self._slowdown:
-            await asyncio.sleep(TICK_S if self._resync.gives_way else IDLE_S)
+            await asyncio.sleep(TICK_S if self._resync.may_be_throttled else IDLE_S)
             await self._look(self._fresh(await self._stats()))
 
     def shown(self) -> dict[str, Any] | None:
@@ -39,7 +39,7 @@ class Throttle:
         return {"rate_bytes_s": self._controller.limit_bytes_s, "why": self._controller.why}
 
     async def _look(self, now: dict[str, float | None]) -> None:
-        if not self._resync.gives_way:
+        if not self._resync.may_be_throttled:
             self._usual, self._controller = now or self._usual, None
             return
         if self._controller is None:

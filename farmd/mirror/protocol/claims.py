@@ -201,7 +201,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     # everything.
     skipped = {"bases": frozenset[Generation]()} if claim.forced else {}
     state.begin_generation(now_ns, claim, cause, uptodate=True, was_primary=True, **skipped)
-    state.phase, state.peer_sync, state.in_touch = MirrorPhase.PRIMARY, PeerSync.NONE, True
+    state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())
     state.tell(News.PRIMARY, "this node is primary", generation=str(claim.new), cause=str(cause))

@@ -232,9 +232,10 @@ class MirrorCore:
                 resigning.on_hello(state, message)
                 state.peer_hello = message
                 if message.generation == state.record.generation:
-                    state.in_touch = True
+                    state.missed_no_writes = True
                 elif message.primary and knows(message.history[:-1], state.record.generation):
-                    state.in_touch = False  # the peer goes on without this copy, whose disk may be full or have failed
+                    # The peer goes on without this copy, whose disk may be full or have failed.
+                    state.missed_no_writes = False
                 if state.peer_sync is PeerSync.NONE:
                     # The deadline was for this `Hello`. During a resync it is for `TargetReady` or `UpToDate`, and must
                     # stay.

@@ -85,7 +85,7 @@ def _refusal_by_own_register(state: MirrorState) -> Refused | None:
     if theirs is not None and theirs.uptodate and knows(theirs.history[:-1], record.generation):
         return refusals.denied(state, Register(theirs.generation, theirs.node))
     peer_has_copy = theirs is not None and theirs.generation != BLANK
-    if state.in_touch or record.peer_stale or peer_has_copy:
+    if state.missed_no_writes or record.peer_stale or peer_has_copy:
         return None
     return refusals.out_of_touch(state)
 

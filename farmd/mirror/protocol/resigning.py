@@ -33,7 +33,7 @@ def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
         state.refuse(order, refusals.wrong_role("demote", cause, "Try again when status shows it alone or in sync."))
     elif order.handover and state.peer_sync is not PeerSync.SYNCED:
         cause = f"primary without an up-to-date {state.peer_name}"
-        waits = source.reason_to_leave_peer(state)
+        waits = source.why_no_resync(state)
         step = "No resync begins by itself: see its status." if waits else "Wait for the end of the resync."
         state.refuse(order, refusals.wrong_role("swap", cause, step))
     else:

@@ -16,7 +16,7 @@ from farmd.mirror.protocol.messages import BecomeTarget, Done, Hello, Plan, UpTo
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
-def reason_to_leave_peer(state: MirrorState) -> str:
+def why_no_resync(state: MirrorState) -> str:
     """Why no resync may overwrite the peer's copy unless the administrator orders it; "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
@@ -34,7 +34,7 @@ def reason_to_leave_peer(state: MirrorState) -> str:
 
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     """Begin a resync, unless one is under way or the peer's copy should be left as it is."""
-    if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and reason_to_leave_peer(state)):
+    if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and why_no_resync(state)):
         return
     record = state.record
     if theirs.generation == BLANK and record.claim is None and record.history[-1].cause is not Cause.FIRST:

@@ -108,7 +108,7 @@ class MirrorState:
     """When this primary lost a peer in sync, its own disk was full, too."""
     disk_failed: bool = False
     """This copy may lack writes, because its disk failed. This node resyncs the peer only by an order."""
-    in_touch: bool = False
+    missed_no_writes: bool = False
     """This node knows of no writes that it has missed.
 
     True once it has become primary, or has had the same generation as the peer, since its start. False again when it

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import History
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.source import reason_to_leave_peer
+from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
@@ -71,7 +71,7 @@ def _why_primary(state: MirrorState) -> str:
         return f"in sync with {peer}"
     if state.io_suspended:
         return f"{peer} is lost and the arbiter has not answered; operations wait"
-    if state.peer_sync is PeerSync.NONE and (cause := reason_to_leave_peer(state)):
+    if state.peer_sync is PeerSync.NONE and (cause := why_no_resync(state)):
         return cause
     if state.peer_sync is PeerSync.NONE:
         return f"serving alone; {peer} is not connected or waits"

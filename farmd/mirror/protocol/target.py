@@ -20,7 +20,8 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
     before = state.record if state.record.uptodate else None
-    state.in_touch &= message.generation == state.record.generation  # else the peer has served without this node
+    # With another generation the peer has served without this node.
+    state.missed_no_writes &= message.generation == state.record.generation
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
     state.persist(uptodate=False, **compared)
     state.out.append(StartReceiving(state.session, before))
@@ -51,7 +52,7 @@ def on_flushed(state: MirrorState) -> None:
         bases=frozenset(),
     )
     state.out.append(ClearActivityLog())
-    state.log_usable, state.in_touch, state.disk_failed = True, True, False
+    state.log_usable, state.missed_no_writes, state.disk_failed = True, True, False
     state.say(UpToDate(done.generation))
     if state.phase is MirrorPhase.TARGET:
         state.phase = MirrorPhase.SECONDARY

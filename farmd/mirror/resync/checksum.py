@@ -38,7 +38,7 @@ class Reads(IntEnum):
     CONTENTS = 0
     """All files."""
     QUICK = 1
-    """Only files that the records of both ends do not prove unchanged (see `record.h`)."""
+    """Only files that the memos of both ends do not prove unchanged (see `memo.h`)."""
 
 
 class DifferenceKind(IntEnum):
@@ -63,14 +63,14 @@ PHASES = ("greeting", "comparing directories", "contents", "making durable", "do
 class Options:
     """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
-    - `record`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
-    - `only`: compare nothing but these paths (see `second_look`). Not together with a record.
+    - `memo`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
+    - `only`: compare nothing but these paths (see `second_look`). Not together with a memo.
     - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
       `only`.
     """
 
     root: Path
-    record: Path | None = None
+    memo: Path | None = None
     mode: PassMode = PassMode.SYNC
     reads: Reads = Reads.CONTENTS
     only: tuple[bytes, ...] | None = None
@@ -191,14 +191,14 @@ class ChecksumRun:
         except OSError as error:
             cause = error.strerror or "it cannot be opened"
             raise BadRequest(str(options.root), cause, "Name a directory") from error
-        record, before = (path and ffi.new("char[]", os.fsencode(path)) for path in (options.record, options.before))
+        memo, before = (path and ffi.new("char[]", os.fsencode(path)) for path in (options.memo, options.before))
         only = ffi.from_buffer(b"".join(path + b"\0" for path in options.only or ()))
         wanted = {
             "root_fd": root,
             "in_fd": in_fd,
             "out_fd": out_fd,
             "report_fd": self._report.fileno(),
-            "record_path": record or ffi.NULL,
+            "memo_path": memo or ffi.NULL,
             "before_path": before or ffi.NULL,
             "excluded": ffi.new("char[]", b"\n".join(map(os.fsencode, options.excluded))),
             "mode": options.mode,

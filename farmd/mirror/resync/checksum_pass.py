@@ -33,8 +33,8 @@ class ChecksumPass(ChecksumRun):
         super().__init__(
             replace(
                 options,
-                # Only a sync of the whole tree may use and replace the record.
-                record=options.record if changes else None,
+                # Only a sync of the whole tree may use and replace the memo.
+                memo=options.memo if changes else None,
                 # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
                 # disk.
                 resume=changes and not from_disk,

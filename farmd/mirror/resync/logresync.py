@@ -19,7 +19,7 @@ from farmd.mirror.changelog.ranges import Range
 from farmd.mirror.changelog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, ZONE_BYTES, Bitmap, ZoneKind
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Meta, Op, path_from
-from farmd.mirror.resync.pace import TokenBucket
+from farmd.mirror.resync.pace import RateLimiter
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 
@@ -57,7 +57,7 @@ class LogResync:
         """`rate_bytes_s`: the present limit while applications write; 0: none."""
         self._keeper, self._root, self._link = keeper, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
-        self._bucket = TokenBucket(time.monotonic_ns())
+        self._limiter = RateLimiter(time.monotonic_ns())
         self._suspended_at: float | None = None
         """Since when changes are suspended."""
         self._round_began = 0.0
@@ -188,8 +188,8 @@ class LogResync:
                 cause = f"its last round took longer than {self._freeze_s:g} s, for which changes may be suspended"
                 raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends")
         elif rate := self._rate_bytes_s():
-            self._bucket = self._bucket.filled(time.monotonic_ns(), rate).taken(size)
-            wait_ns = self._bucket.wait_ns(rate)
+            self._limiter = self._limiter.filled(time.monotonic_ns(), rate).taken(size)
+            wait_ns = self._limiter.wait_ns(rate)
             if wait_ns:
                 self._link.flush()
                 time.sleep(wait_ns / 1e9)

@@ -130,25 +130,25 @@ class Controller:
 
 
 @dataclass(frozen=True, slots=True)
-class TokenBucket:
-    """A token bucket in bytes: what a rate allows over time. At most `burst_s` seconds' worth is saved up."""
+class RateLimiter:
+    """How many bytes a rate allows by now. At most `burst_s` seconds' worth is saved up."""
 
     at_ns: int
-    tokens: float = 0.0
+    allowed_bytes: float = 0.0
     burst_s: float = 0.1
 
-    def filled(self, now_ns: int, rate_bytes_s: float) -> TokenBucket:
+    def filled(self, now_ns: int, rate_bytes_s: float) -> RateLimiter:
         """Time has passed."""
         earned = rate_bytes_s * max(now_ns - self.at_ns, 0) / 1e9
-        return replace(self, at_ns=now_ns, tokens=min(self.tokens + earned, rate_bytes_s * self.burst_s))
+        return replace(self, at_ns=now_ns, allowed_bytes=min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s))
 
-    def taken(self, length: int) -> TokenBucket:
+    def taken(self, length: int) -> RateLimiter:
         """`length` bytes were sent. If that was more than there was, the next bytes must wait."""
-        return replace(self, tokens=self.tokens - length)
+        return replace(self, allowed_bytes=self.allowed_bytes - length)
 
     def wait_ns(self, rate_bytes_s: float) -> int:
         """How long until the next bytes may be sent; 0: now."""
-        return 0 if self.tokens >= 0 else math.ceil(-self.tokens * 1e9 / rate_bytes_s)
+        return 0 if self.allowed_bytes >= 0 else math.ceil(-self.allowed_bytes * 1e9 / rate_bytes_s)
 
 
 def _floor(pace: Pace) -> float:

@@ -101,7 +101,7 @@ class SimDataPath:
         if self.covers_unsynced:
             self.log.cover_unsynced()
             self.jobs.append(self._sync_received(self.log))
-        self.log.wants_snapshot = True
+        self.log.wants_dump = True
         self.log.write_to(self.host.journal)
         self._told.clear()
         self.state = MountState.ALONE if self.gate is AckGate.ALONE else MountState.UNDECIDED
@@ -180,7 +180,7 @@ class SimDataPath:
             return
         for _ in range(rng.randint(0, len(self._events))):
             self._take_event()
-        if not self.log.wants_snapshot:
+        if not self.log.wants_dump:
             self.host.journal.tear(self.log.drain(), rng)
 
     # ---- the application ----

@@ -125,7 +125,7 @@ class JournalFile:
         self._edition = 0
 
     @property
-    def wants_snapshot(self) -> bool:
+    def wants_dump(self) -> bool:
         """As the shipped file's."""
         return self._position is not None and self._position.number > HALF_BLOCKS * 3 // 4
 

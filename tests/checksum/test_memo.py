@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A quick pass believes a record only where that cannot hide a change."""
+"""A quick pass believes a memo only where that cannot hide a change."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def pair(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
         for number in range(FILES):
             (source / f"f{number}").write_bytes(os.urandom(SIZE))
         time.sleep(0.1)
-        run(source, target, record=mount / "record")
+        run(source, target, memo=mount / "memo")
         yield source, target
 
 
 def quick(pair: tuple[Path, Path]) -> Outcome:
     source, target = pair
-    return run(source, target, Options(target, reads=Reads.QUICK), source.parent / "record")
+    return run(source, target, Options(target, reads=Reads.QUICK), source.parent / "memo")
 
 
 def test_what_is_known_is_not_read(pair: tuple[Path, Path]) -> None:
@@ -92,12 +92,12 @@ def test_an_attribute_that_changed_is_seen(pair: tuple[Path, Path]) -> None:
     assert os.getxattr(pair[1] / "f4", b"user.k") == b"v"
 
 
-def test_records_that_are_not_of_one_run_are_not_believed(pair: tuple[Path, Path]) -> None:
-    record = pair[0].parent / "record.source"
-    kept = record.read_bytes()
+def test_memos_that_are_not_of_one_run_are_not_believed(pair: tuple[Path, Path]) -> None:
+    memo = pair[0].parent / "memo.source"
+    kept = memo.read_bytes()
     (pair[0] / "f5").write_bytes(os.urandom(SIZE))
     quick(pair)
-    record.write_bytes(kept)
+    memo.write_bytes(kept)
     assert quick(pair).progress.bytes_hashed >= FILES * SIZE
 
 
@@ -108,10 +108,10 @@ def test_after_a_new_mount_nothing_is_believed(pair: tuple[Path, Path]) -> None:
     assert quick(pair).progress.bytes_hashed >= FILES * SIZE
 
 
-def test_a_torn_or_foreign_record_is_no_record(pair: tuple[Path, Path]) -> None:
-    record = pair[0].parent / "record.target"
-    for damaged in (record.read_bytes()[:-7], b"nonsense" * 100, b""):
-        record.write_bytes(damaged)
+def test_a_torn_or_foreign_memo_is_no_memo(pair: tuple[Path, Path]) -> None:
+    memo = pair[0].parent / "memo.target"
+    for damaged in (memo.read_bytes()[:-7], b"nonsense" * 100, b""):
+        memo.write_bytes(damaged)
         assert quick(pair).complete
         assert differences(*pair) == []
 
@@ -126,7 +126,7 @@ def test_tmpfs_is_never_believed(tmp_path: Path) -> None:
         (source / "f").write_bytes(os.urandom(SIZE))
         time.sleep(0.1)
         for _ in range(2):
-            outcome = run(source, target, Options(target, reads=Reads.QUICK), tmp_path / "record")
+            outcome = run(source, target, Options(target, reads=Reads.QUICK), tmp_path / "memo")
             assert outcome.progress.recorded == 0
         assert outcome.progress.bytes_hashed == SIZE
     finally:
