@@ -9,7 +9,7 @@ C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*.[ch] tests/*
 AGAIN := $(BIN)/pytest --last-failed --last-failed-no-failures none
 MIRROR := tests/sim/mirror tests/checksum tests/mirror
 
-.PHONY: demo test check setup clean help fuzz kernels mirror servers deb lock console
+.PHONY: demo test check setup clean help fuzz kernels mirror servers deb lock console diagrams
 
 help:
 	@echo "make demo    three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
@@ -21,6 +21,7 @@ help:
 	@echo "make console all pages in a real browser, with axe-core (as root)"
 	@echo "make servers whole Debian servers with systemd on this machine: package, reboots, power cuts (as root)"
 	@echo "make deb     the package for Debian 12, in dist/"
+	@echo "make diagrams the state diagrams in docs/, from the tables in the code"
 	@echo "make setup   packages, .venv, C and BPF; the others call it"
 	@echo "make clean   remove what was built, .venv included"
 
@@ -52,6 +53,9 @@ console: setup
 deb: setup
 	@PYTHON="$(PYTHON)" .ci/setup package
 	@packaging/build
+
+diagrams: setup
+	@$(BIN)/python -m tests.diagrams
 
 lock: setup
 	@$(BIN)/python packaging/lock.py

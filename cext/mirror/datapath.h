@@ -132,7 +132,7 @@ struct mirror {
 	struct inode *root, **table;
 	uint64_t inode_count, next_fid;
 	uint64_t named; // inodes with a name; under stream_lock
-	atomic_int open_paths;
+	atomic_int open_paths; // inodes that keep a descriptor; compared with a soft limit, orders nothing
 	int open_limit;
 	pthread_rwlock_t stripes[STRIPES];
 	// Each change holds this for reading, from its event until its frame is sent. So no change is under way while a

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from farmd.base.waiting import to_next
 from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.model.resources import ResourceState
+from farmd.model.transitions import BEGIN, Transitions
 
 _QUICKER = 5
 """After a bad look the next ones come so much sooner, until the state is certain."""
@@ -38,6 +39,16 @@ _LACK_S = 1.0
 _LOOKS = 40
 _PATIENCE_S = 10.0
 """How long something may take to come back until that counts as a failure."""
+
+
+CHECK_TRANSITIONS: Transitions = {
+    (BEGIN, ResourceState.INIT): "the check begins",
+    (ResourceState.INIT, ResourceState.UP): "rise good looks",
+    (ResourceState.INIT, ResourceState.DOWN): "fall bad looks",
+    (ResourceState.UP, ResourceState.DOWN): "fall bad looks",
+    (ResourceState.DOWN, ResourceState.UP): "rise good looks",
+}
+"""`Steadiness.state`."""
 
 
 @dataclass(slots=True)

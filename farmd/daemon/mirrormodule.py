@@ -37,6 +37,7 @@ from farmd.model.nodes import NodeId
 from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import Obstacle
 from farmd.modules.outside import TellWhy
+from farmd.modules.pairstate import PairState
 from farmd.modules.takeover import (
     AllowApplication,
     AskForIt,
@@ -45,7 +46,6 @@ from farmd.modules.takeover import (
     DirectMirror,
     MirrorVerb,
     PairSeen,
-    PairState,
     TakeoverMachine,
     TellPair,
     can_go,

@@ -112,7 +112,7 @@ TRANSITIONS: tuple[Transition, ...] = (
         for state, starts in _STARTS.items()
     ),
 )
-"""Every step that a module can take; the diagram in docs/modules.md is made from it."""
+"""Every step that a module can take; `make diagrams` draws it."""
 
 _TABLE = {(row.source, row.target, row.action): row for row in TRANSITIONS}
 MOST_REST_S = 60.0

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.pairstate import PairState
 
 BOOT_PATIENCE_S = 3.0
 """After a start the other node, which may have newer data, gets this long to appear."""
@@ -90,19 +91,6 @@ class PairSeen:
     peer_drained: bool = False
     peer_wanted: bool = True
     """The other node would run it: farmd is there, and nobody stopped the module. True if that is not known."""
-
-
-class PairState(StrEnum):
-    """What this node does for the module."""
-
-    WAIT = "WAIT"
-    SECOND = "SECOND"
-    TAKING = "TAKING"
-    ALONE = "ALONE"
-    PRIM = "PRIM"
-    FENCED = "FENCED"
-    """Primary without a lease: the kernel lets nobody in until it is back."""
-    HANDING = "HANDING"
 
 
 class MirrorVerb(StrEnum):

@@ -1,34 +1,39 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares a hand-drawn state diagram in `docs/design` with the ways that the code goes."""
+"""Holds a state machine to its table (`farmd.model.transitions`): notes the ways that it goes, and compares."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
+from enum import Enum
+from typing import Any
 
+from farmd.model.transitions import ANY, BEGIN, Transitions
 from tests.sim.patching import patched
 
-Arrows = set[tuple[str, str]]
-PAGES = Path(__file__).parents[2] / "docs/design"
-
-
-def drawn(page: str) -> Arrows:
-    """The arrows of the page's diagram; where it begins is "[*]"."""
-    diagram = (PAGES / f"{page}.md").read_text().partition("```mermaid\n")[2].partition("```")[0]
-    return set(re.findall(r"(\w+|\[\*\]) --> (\w+)", diagram))
+Arrows = set[tuple[Enum | str, Enum]]
 
 
 @contextmanager
 def gone(owner: type, name: str) -> Iterator[Arrows]:
     """All changes of the attribute `name` of `owner`'s objects in this context."""
     seen: Arrows = set()
+    assign: Any = owner.__setattr__
 
-    def note(self: object, attribute: str, value: object) -> None:
-        if attribute == name and (before := getattr(self, name, "[*]")) != value:
-            seen.add((str(before), str(value)))
-        object.__setattr__(self, attribute, value)
+    def note(self: object, attribute: str, value: Any) -> None:
+        if attribute == name:
+            before = vars(self).get(name, BEGIN) if hasattr(self, "__dict__") else getattr(self, name, BEGIN)
+            if before != value:
+                seen.add((before, value))
+        assign(self, attribute, value)
 
     with patched([(owner, "__setattr__", note)]):
         yield seen
+
+
+def differences(table: Transitions, seen: Arrows) -> list[str]:
+    """Ways that were gone and have no row, and rows that were not gone."""
+    rows = {way: way if way in table else (ANY, way[1]) for way in seen}
+    missing = [f"no row: {source} -> {target}" for (source, target), row in rows.items() if row not in table]
+    unseen = [f"not seen: {source} -> {target}" for source, target in table.keys() - rows.values()]
+    return sorted(missing + unseen)

@@ -8,8 +8,9 @@ from enum import StrEnum
 import pytest
 
 from farmd.modules import takeover
+from farmd.modules.pairstate import PAIR_TRANSITIONS
 from farmd.modules.takeover import AllowApplication, PairCommand, PairSeen, TakeoverMachine
-from tests.sim.arrows import drawn, gone
+from tests.sim.arrows import differences, gone
 from tests.sim.mirror.ledger import Violation
 from tests.sim.pairing import PairHistory, fate, quicker
 from tests.sim.patching import Patch, patched
@@ -42,7 +43,7 @@ def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> Non
     with quicker(), gone(TakeoverMachine, "state") as states:
         fates = {seed: fate(seed) for seed in range(40)}
 
-    assert drawn("modules") <= states
+    assert differences(PAIR_TRANSITIONS, states) == []
     assert {seed: told for seed, told in fates.items() if told} == {}
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The diagram of a node's phases in docs/design/membership.md shows the ways that nodes go in storms."""
+"""The tables of a node's phases and of the proposer's stages have the ways that nodes go in storms."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from typing import Any
 
 from farmd.cluster.protocol.commands import Phase
 from farmd.cluster.protocol.core import Node
-from tests.sim.arrows import drawn, gone
+from farmd.cluster.protocol.election import Election
+from farmd.cluster.protocol.transitions import PHASE_TRANSITIONS, STAGE_TRANSITIONS
+from tests.sim.arrows import differences, gone
 from tests.sim.host import Host
 from tests.sim.patching import patched
 from tests.sim.storm import draw_farm, ride
@@ -23,7 +25,7 @@ class Shown:
     phase: Phase
 
 
-def test_the_diagram_has_the_ways_that_nodes_go() -> None:
+def test_the_tables_have_the_ways_that_nodes_go() -> None:
     shown: defaultdict[Node, Shown] = defaultdict(Shown)
     execute = World._execute
 
@@ -32,11 +34,13 @@ def test_the_diagram_has_the_ways_that_nodes_go() -> None:
             shown[host.node].phase = host.node.status(host.clock.local(world.now_ns)).phase
         execute(world, host, commands)
 
-    with patched([(World, "_execute", ask_and_execute)]), gone(Shown, "phase") as ways:
+    with (
+        patched([(World, "_execute", ask_and_execute)]),
+        gone(Shown, "phase") as phases,
+        gone(Election, "stage") as stages,
+    ):
         for seed in SEEDS:
             ride(seed, draw_farm(seed, wire=False))
 
-    arrows = drawn("membership")
-    assert arrows <= ways
-    assert {after for _, after in arrows} == set(Phase)
-    assert {after for _, after in ways - arrows} <= {Phase.LEAVING, Phase.CLOSED}, "a node may leave in any phase"
+    assert differences(PHASE_TRANSITIONS, phases) == []
+    assert differences(STAGE_TRANSITIONS, stages) == []

@@ -26,13 +26,13 @@ from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
-from farmd.checks.watch import CheckWatch, LookPace, Steadiness
+from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
 from farmd.config.module import CheckKind, ModuleCheck
 from farmd.host.cgroups import ControlGroup
 from farmd.joining.certificates import make_authority, make_server
 from farmd.model.resources import ResourceState
 from farmd.model.rules import at_port
-from tests.sim.arrows import drawn, gone
+from tests.sim.arrows import differences, gone
 from tests.unit import farms
 
 pytestmark = pytest.mark.root
@@ -274,14 +274,15 @@ def test_name_servers() -> None:
 
 
 def test_a_state_needs_some_looks_in_a_row() -> None:
-    steady = Steadiness(rise=2, fall=3)
     looks = [True, True, False, False, True, False, False, False, True, True]
 
     with gone(Steadiness, "state") as ways:
+        steady = Steadiness(rise=2, fall=3)
         states = [str(steady.add(good)) for good in looks]
+        assert str(Steadiness(rise=2, fall=1).add(False)) == "down"
 
     assert states == ["init", "up", "up", "up", "up", "up", "up", "down", "down", "up"]
-    assert ways == drawn("watching") - {("[*]", "init"), ("init", "down")}
+    assert differences(CHECK_TRANSITIONS, ways) == []
 
 
 class Scripted(ModuleProbe):

@@ -9,15 +9,12 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from enum import StrEnum
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from farmd.mirror.datapath.filesystem import MountState
-from farmd.mirror.protocol.state import MirrorPhase
-from farmd.modules.takeover import PairState
+from tests import diagrams
 
 ROOT = Path(__file__).parents[2]
 
@@ -81,6 +78,11 @@ UNCALLED = {
     "check_invariants": "the simulators look into the shipped core with it",
 }
 """Public functions without a caller in the product, and why they are there."""
+
+TABLE = "TRANSITIONS"
+"""How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
+NO_ROOM = {"README.md", "failures.md"}
+"""Design pages that describe no room."""
 
 MAX_LINES = 420
 MAX_FUNCTION_LINES = 48
@@ -276,7 +278,7 @@ def test_the_product_uses_every_class_and_constant_that_it_has() -> None:
         if not path.is_relative_to(ROOT / "farmd/lab")
         for node in TREES[path].body
         for name in _made_by(node)
-        if name not in used and not name.startswith("_")
+        if name not in used and not name.startswith("_") and not name.endswith(TABLE)
     ]
 
     assert unused == []
@@ -356,14 +358,37 @@ def test_a_design_page_describes_each_room() -> None:
     }
 
 
-@pytest.mark.parametrize(
-    ("page", "states"), [("mirror-data", MountState), ("mirror-roles", MirrorPhase), ("modules", PairState)]
-)
-def test_a_state_diagram_has_the_states_of_the_code(page: str, states: type[StrEnum]) -> None:
-    diagram = (ROOT / f"docs/design/{page}.md").read_text().partition("```mermaid\n")[2].partition("```")[0]
-    drawn = {word for pair in re.findall(r"(\w+|\[\*\]) --> (\w+)", diagram) for word in pair}
+def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
+    pages = {_shown(path): path.read_text() for path in diagrams.PAGES}
+    by_hand = [name for name, text in pages.items() if text.count("stateDiagram") != len(diagrams.BLOCK.findall(text))]
 
-    assert drawn - {"[*]"} == set(states)
+    assert by_hand == []
+    assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make diagrams`"
+
+
+def test_each_table_of_transitions_is_on_a_design_page() -> None:
+    texts = [path.read_text() for path in diagrams.PAGES if path.parent.name == "design"]
+    tables = {
+        (".".join(path.relative_to(ROOT).with_suffix("").parts), name)
+        for path in PACKAGE
+        for node in TREES[path].body
+        for name in _made_by(node)
+        if name.endswith(TABLE)
+    }
+
+    assert {(module, name) for text in texts for _, module, name in diagrams.BLOCK.findall(text)} == tables
+
+
+@pytest.mark.parametrize("page", sorted({path.name for path in ROOT.glob("docs/design/*.md")} - NO_ROOM))
+def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(page: str) -> None:
+    text = (ROOT / "docs/design" / page).read_text()
+    terms, invariant, _ = text.partition("\n## ")[0].partition("**Never untrue:**")
+    failures = text.partition("\n## When something fails\n")[2].partition("\n## ")[0]
+
+    assert re.search(r"\n- .*\*\*\w", terms)
+    assert invariant
+    assert "\n|---" in failures or "[The table](failures.md)" in failures
+    assert "\n## Roads not taken\n" in text
 
 
 def test_the_licence_is_the_whole_standard_text() -> None:

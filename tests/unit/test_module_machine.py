@@ -32,7 +32,6 @@ from farmd.modules.machine import (
 )
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
-from tests.unit.modulediagram import render_diagram
 
 CLEAN_STOP = ["stop_both", "transition", "stop_both force", "poststop", "transition"]
 
@@ -303,13 +302,6 @@ def test_the_count_survives_a_restart_of_farmd() -> None:
 
     assert not later.allow(103.0)
     assert later.allow(104.5)
-
-
-def test_the_documents_have_the_diagram_of_the_table() -> None:
-    """After a change of the table: `python -m tests.unit.modulediagram` prints the new one."""
-    text = (Path(__file__).parents[2] / "docs" / "modules.md").read_text()
-
-    assert f"```mermaid\n{render_diagram()}```" in text
 
 
 def test_why_a_module_was_stopped_for_good_outlives_farmd(tmp_path: Path) -> None:

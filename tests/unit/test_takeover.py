@@ -10,6 +10,7 @@ import pytest
 
 from farmd.daemon import keptprocess
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.pairstate import PairState
 from farmd.modules.takeover import (
     BOOT_PATIENCE_S,
     FENCED_S,
@@ -25,7 +26,6 @@ from farmd.modules.takeover import (
     DirectMirror,
     MirrorVerb,
     PairSeen,
-    PairState,
     TakeoverMachine,
     TellPair,
 )

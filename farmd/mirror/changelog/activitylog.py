@@ -18,12 +18,47 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Protocol
 
 from farmd.mirror.changelog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Place, Zone, ZoneKind
+from farmd.model.transitions import ANY, Transitions
 
 _ONE_BIT = frozenset({ZoneKind.INODE, ZoneKind.WHOLE, ZoneKind.NAME})
 """A coarse event of these kinds says exactly what changes, as a fine one does."""
+
+
+class ZoneState(StrEnum):
+    """What the log knows of one zone. It follows from the sets of `ActivityLog` that have the zone."""
+
+    CLEAN = "clean"
+    """The log does not name it."""
+    HOT = "hot"
+    """It may change without a further line in the journal."""
+    DIRTY = "dirty"
+    """It is not hot, and the log names blocks of it that the next round of a resync takes."""
+    TAKEN = "taken"
+    """A resync has taken all that the log names of it. Both disks do not have that yet."""
+    UNKNOWN = "unknown"
+    """The log says "everything"."""
+
+
+ZONE_TRANSITIONS: Transitions = {
+    (ZoneState.CLEAN, ZoneState.HOT): "coarse event",
+    (ZoneState.CLEAN, ZoneState.DIRTY): "fine event of a small file in a hot directory",
+    (ZoneState.HOT, ZoneState.CLEAN): "checkpoint, or cooled without a change",
+    (ZoneState.HOT, ZoneState.DIRTY): "cooled while the peer is away",
+    (ZoneState.HOT, ZoneState.TAKEN): "cooled without a change, while a resync has it",
+    (ZoneState.DIRTY, ZoneState.HOT): "coarse event",
+    (ZoneState.DIRTY, ZoneState.TAKEN): "a round takes it",
+    (ZoneState.TAKEN, ZoneState.HOT): "coarse event",
+    (ZoneState.TAKEN, ZoneState.DIRTY): "the resync fails, or a fine event",
+    (ZoneState.TAKEN, ZoneState.CLEAN): "both disks have it",
+    (ANY, ZoneState.UNKNOWN): "too many zones, or all must be compared",
+    (ZoneState.UNKNOWN, ZoneState.CLEAN): "checkpoint after the comparison",
+    (ZoneState.UNKNOWN, ZoneState.HOT): "the same, but a coarse event came after the checkpoint began",
+}
+"""The simulator in `tests/sim/mirror` holds the log to this table."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.kernelmounts import BindMounts
 from farmd.mirror.datapath.native import library, pattern_lines
 from farmd.mirror.protocol.acks import AckMode
+from farmd.model.transitions import BEGIN, Transitions
 
 
 class MountState(StrEnum):
@@ -34,6 +35,18 @@ class MountState(StrEnum):
     """The peer is lost. They are made here, but do not return yet (suspended I/O)."""
     REFUSING = "refusing"
     """They fail with EIO."""
+
+
+MOUNT_TRANSITIONS: Transitions = {
+    (BEGIN, MountState.ALONE): "the node is promoted",
+    (MountState.ALONE, MountState.PAIRED): "peer is attached",
+    (MountState.UNDECIDED, MountState.PAIRED): "peer is attached",
+    (MountState.PAIRED, MountState.UNDECIDED): "peer is lost",
+    (MountState.UNDECIDED, MountState.ALONE): "the core agrees",
+    (MountState.UNDECIDED, MountState.REFUSING): "the core steps down",
+    (MountState.ALONE, MountState.REFUSING): "the core steps down",
+}
+"""What the core's commands and the stream make of a mount. The simulator's model of the data path is held to it."""
 
 
 class EventKind(StrEnum):

@@ -17,6 +17,7 @@ from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.orders import Accept, Demote, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
+from farmd.model.transitions import ANY, BEGIN, Transitions
 
 FAR_NS = 1 << 62
 _S = 1_000_000_000
@@ -61,6 +62,24 @@ class MirrorPhase(StrEnum):
     STOPPED = "stopped"
 
 
+ROLE_TRANSITIONS: Transitions = {
+    (BEGIN, MirrorPhase.STARTING): "the agent starts",
+    (MirrorPhase.STARTING, MirrorPhase.WAITING): "activity log is read",
+    (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "order to promote, or the peer has handed over",
+    (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
+    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, or another arbiter is asked",
+    (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
+    (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
+    (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable",
+    (MirrorPhase.WAITING, MirrorPhase.TARGET): "BecomeTarget",
+    (MirrorPhase.TARGET, MirrorPhase.SECONDARY): "Done, and the copy is durable",
+    (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost",
+    (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned",
+    (ANY, MirrorPhase.STOPPED): "stop (a primary resigns or steps down first)",
+}
+"""`MirrorState.phase`. The simulator in `tests/sim/mirror` holds the core to this table and to the next."""
+
+
 class PeerSync(StrEnum):
     """How far a primary is with bringing its peer's copy up to date."""
 
@@ -74,6 +93,19 @@ class PeerSync(StrEnum):
     CONFIRMING = "confirming"
     """This node has sent `Done` and acknowledges nothing without the peer, which has not answered `UpToDate` yet."""
     SYNCED = "synced"
+
+
+PEER_SYNC_TRANSITIONS: Transitions = {
+    (BEGIN, PeerSync.NONE): "the agent starts",
+    (PeerSync.NONE, PeerSync.ASKED): "the peer's Hello allows a resync, BecomeTarget is sent",
+    (PeerSync.ASKED, PeerSync.COPYING): "TargetReady",
+    (PeerSync.COPYING, PeerSync.SENT): "the peer has applied all that it lacked",
+    (PeerSync.SENT, PeerSync.CONFIRMING): "no forced claim is open, Done is sent",
+    (PeerSync.CONFIRMING, PeerSync.SYNCED): "UpToDate",
+    (PeerSync.SYNCED, PeerSync.CONFIRMING): "a new generation, or the register has lost this one",
+    (ANY, PeerSync.NONE): "peer lost, or this node is primary no more",
+}
+"""`MirrorState.peer_sync`."""
 
 
 @dataclass(slots=True, eq=False)

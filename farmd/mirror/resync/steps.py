@@ -17,6 +17,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from farmd.mirror.resync.frames import LogWrong
+from farmd.model.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12
 """Most rounds while applications write."""
@@ -43,6 +44,28 @@ class ResyncStep(StrEnum):
 
 AFTER_FAILURE = (ResyncStep.RESUME, ResyncStep.GIVE_BACK)
 """The steps that follow when any step has failed."""
+
+
+STEP_TRANSITIONS: Transitions = {
+    (BEGIN, ResyncStep.RECEIVE_BITMAP): "the target is ready",
+    (ResyncStep.RECEIVE_BITMAP, ResyncStep.FIND_NAMES): "first round",
+    (ResyncStep.FIND_NAMES, ResyncStep.TAKE): "a round while applications write",
+    (ResyncStep.FIND_NAMES, ResyncStep.SUSPEND): "a last round",
+    (ResyncStep.SUSPEND, ResyncStep.TAKE): "no change is under way",
+    (ResyncStep.TAKE, ResyncStep.SEND): "the log has not overflowed",
+    (ResyncStep.SEND, ResyncStep.AWAIT_APPLIED): "all is sent",
+    (ResyncStep.AWAIT_APPLIED, ResyncStep.FIND_NAMES): "next round",
+    (ResyncStep.AWAIT_APPLIED, ResyncStep.SYNC_DISKS): "the round sent much, and left nothing",
+    (ResyncStep.SYNC_DISKS, ResyncStep.FORGET_SENT): "both disks have it",
+    (ResyncStep.FORGET_SENT, ResyncStep.FIND_NAMES): "next round",
+    (ResyncStep.AWAIT_APPLIED, ResyncStep.ATTACH): "a last round left nothing",
+    (ResyncStep.AWAIT_APPLIED, ResyncStep.RESUME): "a last round found files with unknown names",
+    (ResyncStep.ATTACH, ResyncStep.RESUME): "the copies are equal",
+    (ResyncStep.RESUME, ResyncStep.FIND_NAMES): "one more last round",
+    (ANY, ResyncStep.RESUME): "a step has failed",
+    (ResyncStep.RESUME, ResyncStep.GIVE_BACK): "after a failure",
+}
+"""Which step may follow which in `resync_steps` and `AFTER_FAILURE`."""
 
 
 class ResyncProgress(Protocol):

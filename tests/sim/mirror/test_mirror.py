@@ -6,16 +6,20 @@ from __future__ import annotations
 import pytest
 
 from bench.mirror_model import caught
+from farmd.mirror.changelog.activitylog import ZONE_TRANSITIONS
+from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.commands import ReadRegister
 from farmd.mirror.protocol.orders import Demote, Promote
-from farmd.mirror.protocol.state import MirrorPhase, MirrorState
-from tests.sim.arrows import drawn, gone
+from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
+from farmd.model.transitions import BEGIN
+from tests.sim.arrows import differences, gone
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.mutants import Mutant, mutated
 from tests.sim.mirror.storm import History, play
 from tests.sim.mirror.world import Host
+from tests.sim.mirror.zoneways import zones_gone
 
 BATCH = 50
 
@@ -31,15 +35,23 @@ def test_no_promise_is_broken_and_every_pair_recovers(batch: int) -> None:
     assert sum(each.counts["promotions"] for each in outcomes) > 2 * BATCH
 
 
-def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_diagrams() -> None:
-    with gone(MirrorState, "phase") as phases, gone(SimDataPath, "state") as states:
+def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> None:
+    with (
+        gone(MirrorState, "phase") as phases,
+        gone(MirrorState, "peer_sync") as syncs,
+        gone(SimDataPath, "state") as states,
+        zones_gone() as zones,
+    ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
         outcomes += [play(seed) for seed in (39, 83)]  # A primary steps down, and others stop.
+        assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
-    roles, mounts = drawn("mirror-roles"), drawn("mirror-data")
-    assert {way for way in phases if way in roles or way[1] != "stopped"} == roles
-    states.remove(("[*]", "refusing"))  # The model begins so. Each mount begins where it leaves that.
-    assert {(before.replace("refusing", "[*]"), after) for before, after in states} == mounts
+    states.remove((BEGIN, MountState.REFUSING))  # The model begins so. Each mount begins where it leaves that.
+    mounts = {(BEGIN if before is MountState.REFUSING else before, after) for before, after in states}
+    assert differences(ROLE_TRANSITIONS, phases) == []
+    assert differences(PEER_SYNC_TRANSITIONS, syncs) == []
+    assert differences(MOUNT_TRANSITIONS, mounts) == []
+    assert differences(ZONE_TRANSITIONS, zones) == []
     assert [(each.seed, each.violation or each.stuck) for each in outcomes if each.violation or each.stuck] == []
     assert sum(each.counts["verified"] for each in outcomes) > 5
     assert sum(each.counts["late"] for each in outcomes) > 10

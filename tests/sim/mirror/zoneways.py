@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notes the ways that zones go in the shipped activity log, which keeps sets of zones and no state for each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from farmd.mirror.changelog.activitylog import ActivityLog, ZoneState
+from farmd.mirror.changelog.zones import Zone
+from tests.sim.arrows import Arrows
+from tests.sim.patching import patched
+
+_CHANGES = ("coarse", "fine", "mark_everything", "peer_lost", "checkpointed", "take", "sent", "give_back", "cool")
+
+
+def _states(log: ActivityLog) -> tuple[dict[Zone, ZoneState], ZoneState]:
+    """The state of each zone that the log names, and the state of all others."""
+    if log.everything:
+        return {}, ZoneState.UNKNOWN
+    states = dict.fromkeys((*log._sending.fine, *log._sending.suspect), ZoneState.TAKEN)
+    states |= dict.fromkeys((*log._fine, *log._suspect), ZoneState.DIRTY)
+    return states | dict.fromkeys(log._hot, ZoneState.HOT), ZoneState.CLEAN
+
+
+@contextmanager
+def zones_gone() -> Iterator[Arrows]:
+    """All changes of a zone's state in this context."""
+    seen: Arrows = set()
+
+    def watched(method: Callable[..., Any]) -> Callable[..., Any]:
+        def call(log: ActivityLog, *arguments: Any) -> Any:
+            before, others_before = _states(log)
+            result = method(log, *arguments)
+            after, others_after = _states(log)
+            ways = {(before.get(zone, others_before), after.get(zone, others_after)) for zone in before | after}
+            seen.update(way for way in {*ways, (others_before, others_after)} if way[0] is not way[1])
+            return result
+
+        return call
+
+    with patched([(ActivityLog, name, watched(getattr(ActivityLog, name))) for name in _CHANGES]):
+        yield seen
