@@ -236,9 +236,9 @@ from farmd.mirror.node import comparisons
 class Quick:
     QUICK = CONTENTS = Reads.QUICK
 comparisons.Reads = Quick
-def with_record(options, record=None, **more):
+def with_memo(options, memo=None, **more):
     return replace(options, **more)
-replace, bulk.replace = bulk.replace, with_record
+replace, bulk.replace = bulk.replace, with_memo
 """
 
 
