@@ -131,7 +131,7 @@ struct mirror {
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
 	struct inode *root, **table;
 	uint64_t inode_count, next_fid;
-	uint64_t named; // inodes with a name; under stream_lock
+	uint64_t named;	       // inodes with a name; under stream_lock
 	atomic_int open_paths; // inodes that keep a descriptor; compared with a soft limit, orders nothing
 	int open_limit;
 	pthread_rwlock_t stripes[STRIPES];
