@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Sets mode, owner, times and attributes of the inode behind a descriptor of any kind, O_PATH too. 0, or -1 and errno.
-// For the data path and the checksum engine. Needs _GNU_SOURCE.
+// For the data path and both kinds of resync. Needs _GNU_SOURCE.
 #ifndef FARM_METADATA_H
 #define FARM_METADATA_H
 

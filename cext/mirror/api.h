@@ -143,6 +143,13 @@ int mirror_open_below(int root, const char *path, int flags);
 int mirror_open_part(int root, const char *name);
 int mirror_has_parts(int root);
 
+// The functions of ../metadata.h. 0 or -errno.
+int mirror_give_owner(int fd, uint32_t uid, uint32_t gid);
+int mirror_give_mode(int fd, uint32_t mode);
+int mirror_give_mtime(int fd, int64_t seconds, uint32_t nanoseconds);
+int mirror_give_attribute(int fd, const char *name, const char *value, size_t size);
+int mirror_take_attribute(int fd, const char *name);
+
 struct receiver_config {
 	int backing;
 	int fd;

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// Lets Python open paths below a replicated directory in the way that C does (../beneath.h, ../parts.h).
+// Lets Python open paths below a replicated directory, and set metadata there, in the way that C does (../beneath.h,
+// ../parts.h, ../metadata.h).
 #define _GNU_SOURCE
+#include "../metadata.h"
 #include "api.h"
 #include "inode.h"
 
@@ -20,4 +22,31 @@ int mirror_open_part(int root, const char *name)
 int mirror_has_parts(int root)
 {
 	return has_parts(root);
+}
+
+int mirror_give_owner(int fd, uint32_t uid, uint32_t gid)
+{
+	return or_errno(give_owner(fd, uid, gid));
+}
+
+int mirror_give_mode(int fd, uint32_t mode)
+{
+	return or_errno(give_mode(fd, mode));
+}
+
+int mirror_give_mtime(int fd, int64_t seconds, uint32_t nanoseconds)
+{
+	const struct timespec times[2] = {{.tv_nsec = UTIME_OMIT}, {.tv_sec = seconds, .tv_nsec = nanoseconds}};
+
+	return or_errno(give_times(fd, times));
+}
+
+int mirror_give_attribute(int fd, const char *name, const char *value, size_t size)
+{
+	return or_errno(give_attribute(fd, name, value, size, 0));
+}
+
+int mirror_take_attribute(int fd, const char *name)
+{
+	return or_errno(take_attribute(fd, name));
 }

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads and sets mode, owner, modification time and extended attributes (with them ACLs) of a file.
 
-Descriptors may be O_PATH.
+Descriptors may be O_PATH. C sets them (`cext/metadata.h`), as for the data path and the checksum engine.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import stat
 from typing import Any
 
 from farmd.base import handles
+from farmd.mirror.datapath.native import checked, library
 
 Attributes = dict[str, Any]
 
@@ -27,14 +28,13 @@ def read(fd: int, st: os.stat_result) -> Attributes:
 
 def apply(fd: int, wanted: Attributes) -> None:
     """Give the file the attributes `wanted`. Raises OSError."""
-    st = os.fstat(fd)
-    path = handles.through(fd)
+    st, c = os.fstat(fd), library()[1]
     if (st.st_uid, st.st_gid) != (wanted["u"], wanted["g"]):
-        os.chown(path, wanted["u"], wanted["g"])
+        checked(c.mirror_give_owner(fd, wanted["u"], wanted["g"]))
     _apply_extended(fd, wanted.get("x", {}))
     if not stat.S_ISLNK(st.st_mode) and os.fstat(fd).st_mode & 0o7777 != wanted["m"]:
-        os.chmod(path, wanted["m"] & 0o7777)
-    os.utime(path, ns=(st.st_atime_ns, int(wanted["t"])))
+        checked(c.mirror_give_mode(fd, wanted["m"]))
+    checked(c.mirror_give_mtime(fd, *divmod(int(wanted["t"]), 1_000_000_000)))
 
 
 def _extended(fd: int) -> dict[str, str]:
@@ -49,9 +49,10 @@ def _extended(fd: int) -> dict[str, str]:
 
 
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
-    path, have = handles.through(fd), _extended(fd)
+    have, c = _extended(fd), library()[1]
     for name in have.keys() - wanted.keys():
-        os.removexattr(path, bytes.fromhex(name))
+        checked(c.mirror_take_attribute(fd, bytes.fromhex(name)))
     for name, value in wanted.items():
         if have.get(name) != value:
-            os.setxattr(path, bytes.fromhex(name), bytes.fromhex(value))
+            data = bytes.fromhex(value)
+            checked(c.mirror_give_attribute(fd, bytes.fromhex(name), data, len(data)))
