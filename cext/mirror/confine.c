@@ -5,7 +5,7 @@
 // it already has. Their mounts are nodev, nosuid and noexec, and ".." does not lead out of them. The process keeps the
 // capabilities that it needs to create files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there
 // for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses every system call that is
-// not on a list. Nothing of this can be undone.
+// not on a list. Nothing of this can be undone. The process has its own PID namespace from its start (confine.py).
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -352,13 +352,11 @@ struct place {
 };
 
 // The folder of this process in /proc becomes the new root's /proc/self. It shows no other process.
+// The link must lead there, not getpid(): the process is number 1 in its PID namespace, and /proc is the host's.
 static int take_own_proc(struct place *place)
 {
-	char self[40];
-
-	snprintf(self, sizeof(self), "/proc/%d", getpid());
 	strcpy(place->path, "/proc/self");
-	place->fd = copy_mount(AT_FDCWD, self, 0, MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID);
+	place->fd = copy_mount(AT_FDCWD, place->path, 0, MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID);
 	return place->fd < 0 ? place->fd : 0;
 }
 

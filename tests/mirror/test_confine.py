@@ -7,14 +7,21 @@ The same program makes the harmless ones without the cage, too: there they must 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
+import select
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from farmd.base.handles import scoped
+from farmd.mirror.datapath.confine import start_alone
+from farmd.mirror.node.child import ChildProcess
 
 pytestmark = pytest.mark.root
 
@@ -23,7 +30,7 @@ PROGRAM = """
 import ctypes, errno, json, os, signal, socket, stat, subprocess, sys, threading
 from farmd.mirror.datapath.confine import confine
 
-root, records, outside, parent = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
+root, records, outside, other = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
 uncaged = sys.argv[5:]
 libc = ctypes.CDLL(None, use_errno=True)
 here = f"/proc/self/fd/{root}"
@@ -31,6 +38,7 @@ device = os.makedev(1, 3)
 
 WRITABLE = (0).to_bytes(8, "little") + (1).to_bytes(8, "little") + bytes(16)  # struct mount_attr: not read-only
 ARRAY = b"".join(n.to_bytes(4, "little") for n in (2, 4, 4, 1))  # union bpf_attr: an array of one number
+ROOM = ctypes.create_string_buffer(1024)
 SEIZE = 0x4206  # PTRACE_SEIZE, which does not stop the other process
 
 def call(value):
@@ -104,17 +112,20 @@ attempts = {
     "send to a program of the host": lambda: socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM),
     "program": lambda: os.execv("/usr/bin/true", ["true"]),
     "change what capabilities mean": lambda: call(libc.prctl(28, 0)),
-    "kill": lambda: os.kill(parent, signal.SIGCONT),
-    "a signal by a descriptor": lambda: __import__("fcntl").fcntl(root, 8, parent),
-    "memory of the parent": lambda: os.open(f"/proc/{parent}/mem", os.O_RDWR),
+    "kill": lambda: os.kill(other, signal.SIGCONT),
+    "a signal by a descriptor": lambda: __import__("fcntl").fcntl(root, 8, other),
+    "memory of another process": lambda: os.open(f"/proc/{other}/mem", os.O_RDWR),
     "module": lambda: call(libc.syscall(313, root, b"", 0)),
     "bpf": lambda: call(libc.syscall(321, 0, ARRAY, len(ARRAY))),
-    "become somebody else's parent": lambda: call(libc.ptrace(SEIZE, parent, 0, 0)),
+    "become somebody else's parent": lambda: call(libc.ptrace(SEIZE, other, 0, 0)),
     "shut the file system down": lambda: __import__("fcntl").ioctl(root, 0x8004587D, bytes(4)),
-    "what another process sees": lambda: os.listdir(f"/proc/{parent}/root"),
+    "what another process sees": lambda: os.listdir(f"/proc/{other}/root"),
     "all processes": lambda: os.listdir("/proc/1"),
     "a copy of a mount that can be written": lambda: call(libc.syscall(467, -100, b"/usr", 1, WRITABLE, len(WRITABLE))),
-    "limits of another process": lambda: __import__("resource").prlimit(parent, 7),
+    "limits of another process": lambda: __import__("resource").prlimit(other, 7),
+    "the processors of another process": lambda: os.sched_getaffinity(other),
+    "the capabilities of another process": lambda: call(libc.capget((ctypes.c_int * 2)(0x20080522, other), ROOM)),
+    "the clock of another process": lambda: __import__("time").clock_gettime(~other << 3 | 2),
     "read secrets": lambda: os.open("/etc/shadow", os.O_RDONLY),
 }
 if not uncaged:
@@ -126,6 +137,7 @@ for name in uncaged or attempts:
         told[name] = "done"
     except OSError as error:
         told[name] = errno.errorcode.get(error.errno, "?")
+told["processes"] = [pid for pid in range(1, 32768) if libc.sched_getaffinity(pid, len(ROOM), ROOM) == 0]
 told["status"] = open("/proc/self/status").read()
 told["mounts"] = [line.split()[4] for line in open("/proc/self/mountinfo")]
 print(json.dumps(told))
@@ -138,8 +150,11 @@ REFUSED = {
     # The cage's root has no such file, and its directory has no way up.
     "ENOENT": (
         *("path", "up", "up by descriptor", "symlink", "delete", "read secrets"),
-        *("memory of the parent", "what another process sees", "all processes"),
+        *("memory of another process", "what another process sees", "all processes"),
     ),
+    # Its PID namespace has no such process. The filter allows these calls.
+    "ESRCH": ("the processors of another process", "the capabilities of another process"),
+    "EINVAL": ("the clock of another process",),
     # Its mounts.
     "EROFS": ("mode outside", "attribute outside", "proc"),
     "EXDEV": ("rename out",),
@@ -160,11 +175,12 @@ HARMLESS = (
     *("path", "up", "up by descriptor", "symlink", "delete", "proc", "open a device", "read secrets"),
     *("namespace", "user namespace", "chroot", "socket", "send to a program of the host", "program", "bpf"),
     *("change what capabilities mean", "kill", "a signal by a descriptor", "become somebody else's parent"),
-    *("memory of the parent", "what another process sees", "all processes", "limits of another process"),
+    *("memory of another process", "what another process sees", "all processes", "limits of another process"),
+    *("the processors of another process", "the capabilities of another process", "the clock of another process"),
     "a copy of a mount that can be written",
 )
 """The ways out that may be gone without the cage, in this order. The others would damage this machine."""
-NOT_ATTEMPTS = {"status", "mounts"}
+NOT_ATTEMPTS = {"status", "mounts", "processes"}
 _HAS_RESOURCE = bool(int(re.findall(r"CapBnd:\s+(\w+)", Path("/proc/self/status").read_text())[0], 16) >> 24 & 1)
 """A container's root may lack CAP_SYS_RESOURCE."""
 
@@ -176,12 +192,15 @@ def _attempt(base: Path, uncaged: tuple[str, ...] = ()) -> dict[str, object]:
     records.mkdir()
     victim.write_text("untouched")
     fds = [os.open(folder, os.O_RDONLY | os.O_DIRECTORY) for folder in (inside, records)]
-    command = [sys.executable, "-c", PROGRAM, *map(str, fds), str(victim), str(os.getpid()), *uncaged]
-    done = subprocess.run(command, pass_fds=fds, capture_output=True, text=True, timeout=120, check=False)
+    out = subprocess.PIPE
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other:  # This process may be a number 1, too.
+        words = [sys.executable, "-c", PROGRAM, *map(str, fds), str(victim), str(other.pid), *uncaged]
+        with subprocess.Popen(words, pass_fds=fds, stdout=out) if uncaged else start_alone(words, fds, out) as program:
+            said = program.communicate(timeout=120)[0]
     for fd in fds:
         os.close(fd)
-    assert (done.returncode, done.stderr) == (0, "")
-    found: dict[str, object] = json.loads(done.stdout)
+    assert program.returncode == 0
+    found: dict[str, object] = json.loads(said)
     return found
 
 
@@ -204,6 +223,45 @@ def test_its_work_goes_on(told: dict[str, object], name: str) -> None:
 def test_nothing_else_does(told: dict[str, object]) -> None:
     others = {name: how for name, how in told.items() if name not in WORK and name not in NOT_ATTEMPTS}
     assert others == {name: error for error, names in REFUSED.items() for name in names}
+
+
+def test_it_can_name_no_process_but_itself(told: dict[str, object]) -> None:
+    status = dict(line.split(":\t", 1) for line in str(told["status"]).splitlines() if ":\t" in line)
+    # A thread of an attempt may not be quite gone.
+    assert told["processes"] in ([1], [1, 2])
+    assert status["NSpid"].split()[1:][-1:] == ["1"], "/proc/self is the folder of another process"
+
+
+@pytest.mark.parametrize("how", ["its agent ends it", "it hangs", "SIGTERM"])
+def test_an_agents_child_has_its_own_processes_and_ends_with_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    """A child that a peer took over may have forked. No such process may write when the child counts as gone."""
+
+    async def check(root: int) -> None:
+        child = await ChildProcess.start(root)
+        try:
+            await child.do("confine", root=root, records=-1, readable=[])
+            assert os.readlink(f"/proc/{child.pid}/ns/pid") != os.readlink("/proc/self/ns/pid")
+            command = ["nsenter", "--target", str(child.pid), "--pid", "sh", "-c", "sleep 600 &"]
+            entering = await asyncio.create_subprocess_exec(*command, stdout=writing)
+            os.close(writing)
+            assert await entering.wait() == 0
+            assert select.select([forked], [], [], 0)[0] == []
+            if how != "its agent ends it":
+                os.kill(child.pid, signal.SIGSTOP if how == "it hangs" else signal.SIGTERM)
+            if how == "SIGTERM":
+                assert select.select([forked], [], [], 30)[0] == [forked]
+        finally:
+            await child.end()
+        assert select.select([forked], [], [], 0)[0] == [forked], "a process of its namespace still has the pipe"
+        with pytest.raises(ProcessLookupError):  # not even as a zombie
+            os.kill(child.pid, 0)
+
+    monkeypatch.setattr("farmd.mirror.node.child.END_S", 0.5)
+    forked, writing = os.pipe()
+    with scoped(forked), scoped(os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)) as root:
+        asyncio.run(check(root))
 
 
 def test_what_it_is_left_with(told: dict[str, object]) -> None:

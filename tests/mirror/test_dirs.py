@@ -251,8 +251,8 @@ bind = kernelmounts.bind
 def last(source, directory):
     bind(source, directory)
     if "node.worker" in open("/proc/self/cmdline").read():  # The agent, whose parent is this test, mounts covers.
-        os.kill(os.getppid(), signal.SIGKILL)
-        os.kill(os.getpid(), signal.SIGKILL)
+        os.kill(0, signal.SIGKILL)  # The agent's group. Process 1 of a namespace ignores its own signal.
+        os._exit(9)
 kernelmounts.bind = last
 """
 

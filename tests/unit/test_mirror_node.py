@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -43,10 +44,6 @@ from farmd.model.nodes import NodeId
 
 MIRROR = bytes(range(16))
 CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
-
-
-async def _nothing(*_: object) -> None:
-    pass
 
 
 def _shell(folder: Path) -> Shell:
@@ -138,7 +135,7 @@ def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.setblocking(False)
         with theirs:
-            child = ChildProcess(cast(Any, SimpleNamespace(wait=_nothing)), ours)
+            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), ours)
             asked = asyncio.create_task(child.do("stats"))
             await asyncio.sleep(0)
             await child.end()
@@ -169,6 +166,7 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
     assert events == [ServingEnded()]
 
 
+@pytest.mark.root
 def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
     """After an upgrade of the package the old ones are gone, and the child may be the next primary's data path."""
 

@@ -4,22 +4,46 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import farmd
+from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.mirror.datapath.native import library
 
 SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl", "/proc/sys")
 """What the confined process can still read, and not write. It needs the boot id from /proc/sys."""
+_NEW_PIDS = 0x20000000
+
+
+def start_alone(command: Sequence[str], fds: Sequence[int], stdout: int | None = None) -> subprocess.Popen[bytes]:
+    """Start a child as process 1 of a new PID namespace, with the descriptors `fds`. Raises KernelError or OSError.
+
+    No other process of this server has a number there. When the child ends, the kernel kills what it has started. Of
+    the signals for which the child has no handler, only SIGKILL and SIGSTOP from outside have an effect.
+    """
+
+    def start() -> subprocess.Popen[bytes]:
+        try:
+            libc.call("unshare", _NEW_PIDS)
+        except OSError as error:
+            step = "Mirrors need root; see `sysctl user.max_pid_namespaces`. Containers must allow PID namespaces"
+            raise KernelError("the mirror's data path", f"it gets no PID namespace ({error.strerror})", step) from error
+        return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
+
+    with ThreadPoolExecutor(1) as own:  # All later children of the thread would be in that namespace, so it must end.
+        return own.submit(start).result()
 
 
 def confine(root: int, records: int = -1, readable: tuple[Path, ...] = ()) -> None:
     """From now on this process can write only below the directories `root` and `records`.
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
-    numbers. Call this while the process has one thread. After a KernelError the process must end.
+    numbers. Call this in a process from `start_alone`, while it has one thread. After a KernelError it must end.
     """
     ffi, lib = library()
     code = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]

@@ -6,40 +6,47 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import socket
+import subprocess
 import sys
 from collections.abc import Callable
 from typing import Any
 
 from farmd.base.errors import KernelError
+from farmd.mirror.datapath.confine import start_alone
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.background import MESSAGE_BYTES, Message
 
 ANSWER_S = 30.0
+END_S = 5.0
+"""Seconds that a child has to end by itself, before it is killed."""
 
 
 class ChildProcess:
     """One child process. `do` gives it an order. `on_event` gets its events; the last one is {"event": "gone"}."""
 
-    def __init__(self, process: asyncio.subprocess.Process, control: socket.socket) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], control: socket.socket) -> None:
         self._process, self._control = process, control
         self._waiting: dict[int, asyncio.Future[Message]] = {}
         self._number = 0
         self.on_event: Callable[[Message], None] = lambda _: None
         self._reader = asyncio.create_task(self._read())
+        self._reaped = asyncio.Event()
+        ending = os.pidfd_open(process.pid)
+        asyncio.get_running_loop().add_reader(ending, self._reap, ending)
 
     @classmethod
     async def start(cls, *inherited: int) -> ChildProcess:
-        """Start a child. It has the descriptors `inherited` under the same numbers."""
+        """Start a child. It has the descriptors `inherited` under the same numbers.
+
+        Each child gets a PID namespace of its own: it may be confined later, and a running process cannot enter one.
+        """
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.setblocking(False)
         with theirs:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                *("-P", "-m", "farmd.mirror.node.worker", "--control", str(theirs.fileno())),
-                pass_fds=[theirs.fileno(), *inherited],
-            )
-        return cls(process, ours)
+            command = [sys.executable, "-P", "-m", "farmd.mirror.node.worker", "--control", str(theirs.fileno())]
+            return cls(start_alone(command, [theirs.fileno(), *inherited]), ours)
 
     @property
     def pid(self) -> int:
@@ -73,12 +80,18 @@ class ChildProcess:
         self._reader.cancel()
         self._fail_orders()
         try:
-            async with asyncio.timeout(5):
-                await self._process.wait()
+            async with asyncio.timeout(END_S):
+                await self._reaped.wait()
         except TimeoutError:
-            with contextlib.suppress(ProcessLookupError):
-                self._process.kill()
-            await self._process.wait()
+            self._process.kill()
+            await self._reaped.wait()
+
+    def _reap(self, ending: int) -> None:
+        """The child has ended. The kernel says so only when every process in its PID namespace is gone."""
+        asyncio.get_running_loop().remove_reader(ending)
+        os.close(ending)
+        self._process.wait()
+        self._reaped.set()
 
     async def _read(self) -> None:
         loop = asyncio.get_running_loop()
@@ -123,5 +136,5 @@ class SpareChild:
 
     async def end(self) -> None:
         """End the spare child, if it could be started."""
-        with contextlib.suppress(OSError, RuntimeError):
+        with contextlib.suppress(OSError, RuntimeError, KernelError):
             await (await self._next).end()
