@@ -5,7 +5,7 @@
 
 A caller sends one line of JSON over mutual TLS 1.3, and gets one line back when the answer is durable. In a farm a
 majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER. With
-`--alone` this server is the only voter, and answers only the mirror's two nodes.
+`--alone` this server is the only voter, and answers only the mirror's two nodes, each for itself.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from farmd.base.errors import FarmError
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
 from farmd.mirror.connection.keys import Keys, check_name, node_name
+from farmd.mirror.protocol.arbiter import decode_register
+from farmd.registers.voter import VoterAsk
 from farmd.registers.voterdisk import ALONE, VoterDisk
 from farmd.registers.voterjson import answer_data, read_ask
 
@@ -64,9 +66,10 @@ class RegisterServer:
                         line = await reader.readline()
                     if not line:
                         break
+                    ask = read_ask(json.loads(line))
                     if self._only_nodes:
-                        check_name(writer.get_extra_info("ssl_object"), node_name(1), node_name(2))
-                    answer = answer_data(self._disk.answer(read_ask(json.loads(line))))
+                        self._check_caller(writer.get_extra_info("ssl_object"), ask)
+                    answer = answer_data(self._disk.answer(ask))
                 except TimeoutError:
                     break
                 except (ValueError, LookupError, TypeError, RecursionError, OSError, FarmError) as error:
@@ -76,6 +79,18 @@ class RegisterServer:
                     await writer.drain()
         self._callers.discard(writer)
         writer.close()
+
+    def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
+        """Raise PeerError or ValueError unless a node asks, and a new value names that node as its holder.
+
+        A node whose claim comes too late writes the other node's value again. A lone witness has that value already.
+        """
+        check_name(tls, node_name(1), node_name(2))
+        if ask.value is None:
+            return
+        cell = self._disk.answer(VoterAsk(ask.name)).cell
+        if ask.ballot >= cell.promised and ask.value != cell.value:  # An outbid caller gets the usual refusal.
+            check_name(tls, node_name(decode_register(bytes.fromhex(ask.name), ask.value).holder))
 
     def hang_up(self) -> None:
         """End all connections, also those that were accepted and are not served yet."""

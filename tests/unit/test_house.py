@@ -43,7 +43,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "stories": COMMON,
     "metrics": COMMON | {"client"},
     "revisions": COMMON,
-    "registers": COMMON | {"cluster.protocol", "mirror.connection"},
+    "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
     "joining": COMMON | {"client", "host", "revisions"},
     "console": COMMON | {"client", "joining"},
     "web": COMMON | {"client", "joining", "revisions", "console"},

@@ -36,14 +36,15 @@ from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
 from farmd.mirror.resync.checksum import Options, PassMode
 from farmd.mirror.resync.checksum_pass import ChecksumPass
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import BootId, NodeId
+from farmd.model.view import Ballot
 from farmd.registers import server
 from farmd.registers.files import FolderStore
 from farmd.registers.majority import Change
 from farmd.registers.server import RegisterServer
 from farmd.registers.voter import VoterAsk
-from farmd.registers.voterdisk import ALONE, VoterDisk
-from farmd.registers.voters import VoterConnections, VotersStore
+from farmd.registers.voterdisk import ALONE, VoterDisk, roll_for_registers
+from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.rekeying import KeyStep, after
 
@@ -337,6 +338,8 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
     make(tmp_path / "keys", "db")
     tls = unchecked if caller == "nobody" else Keys(tmp_path / "keys" / caller).client
 
+    mine = encode_register(MIRROR, Register(G1, TWO if caller == "node-2" else ONE, 1))
+
     async def is_answered() -> bool:
         serve = RegisterServer(VoterDisk(tmp_path, ALONE), only_nodes=True).serve
         async with await asyncio.start_server(
@@ -344,7 +347,7 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
         ) as on:
             voters = VoterConnections({ONE: on.sockets[0].getsockname()}, tls, WITNESS)
             try:
-                await voters.carry_out(Change(MIRROR.hex(), b"", b"mine", lambda: 7), 30 if "node" in caller else 2)
+                await voters.carry_out(Change(MIRROR.hex(), b"", mine, lambda: 7), 30 if "node" in caller else 2)
             except PeerError:
                 return False
             finally:
@@ -352,6 +355,45 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
         return True
 
     assert asyncio.run(is_answered()) == caller.startswith("node")
+
+
+@pytest.mark.parametrize(("me", "other"), [(ONE, TWO), (TWO, ONE)])
+def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
+    tmp_path: Path, me: NodeId, other: NodeId
+) -> None:
+    make(tmp_path / "keys", "db")
+    name, disk = MIRROR.hex(), VoterDisk(tmp_path, ALONE)
+    theirs, forged, mine = (
+        encode_register(MIRROR, Register(*each)) for each in ((G1, other, 1), (G2, other, 2), (G2, me, 2))
+    )
+
+    async def check() -> None:
+        serve, tls = RegisterServer(disk, only_nodes=True).serve, Keys(tmp_path / "keys/witness").server()
+        async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as on:
+
+            async def swap(caller: NodeId, expected: bytes, new: bytes) -> bytes | None:
+                keys, change = Keys(tmp_path / f"keys/node-{caller}"), Change(name, expected, new, lambda: 7)
+                voters = VoterConnections({ONE: on.sockets[0].getsockname()}, keys.client, WITNESS)
+                try:
+                    await voters.carry_out(change, 30)
+                finally:
+                    await voters.close()
+                return change.value
+
+            assert await swap(other, b"", theirs) == theirs
+            line = _VoterConnection(
+                ONE, on.sockets[0].getsockname(), Keys(tmp_path / f"keys/node-{me}").client, WITNESS
+            )
+            for wrong, why in ((forged, f"not for {node_name(other)}"), (b"", "0 bytes"), (b"no register", "11 bytes")):
+                ask = VoterAsk(name, roll_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
+                assert await line.ask(ask) == (ONE, None)
+                assert why in line.trouble
+                assert disk.answer(VoterAsk(name)).cell.value == theirs
+            # Who comes too late writes the other node's value again, under its own ballot.
+            assert await swap(me, b"", mine) == theirs
+            assert await swap(me, theirs, mine) == mine
+
+    asyncio.run(check())
 
 
 @pytest.mark.parametrize("line", [b"x" * 5000, b"[" * 4000 + b"\n", b"[]\n", b"\xff\n"])
