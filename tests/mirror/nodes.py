@@ -78,12 +78,14 @@ class MirrorNode:
         self.second = base / f"second{number}"
         self.wal_disk: Disk | None = None
         self.several = False
+        self.below = ""
+        """A folder between the second file system and its directory."""
 
     @property
     def places(self) -> dict[str, Path]:
         """What it replicates, by name, as `create` is told."""
         only = {"data": self.home / "data"}
-        return only | {"wal": self.second / "wal"} if self.several else only
+        return only | {"wal": self.second / self.below / "wal"} if self.several else only
 
     @property
     def directories(self) -> list[Path]:
@@ -295,6 +297,7 @@ class TwoNodes:
         disk: Callable[[Path, Path, str], Disk] = Disk,
         peers: Mapping[int, str] | None = None,
         second: str = "",
+        below: str = "",
         **values: float,
     ) -> None:
         """`disks`: sizes, for nodes with a `disk` of their own; `peers`: where a node reaches its peer, if not
@@ -311,6 +314,7 @@ class TwoNodes:
         self.base.chmod(0o755)
         self.one, self.two = (MirrorNode(number, self.base, tag) for number in (1, 2))
         self.nodes = (self.one, self.two)
+        self.one.below = self.two.below = below
 
     def __enter__(self) -> TwoNodes:
         try:

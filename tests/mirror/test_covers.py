@@ -175,6 +175,46 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
         assert not (one.data / "rows").exists()
 
 
+@pytest.mark.parametrize("instead", ["nothing", "a link", "an empty folder"])
+def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out(instead: str) -> None:
+    with TwoNodes("mcm", second="tmpfs", below="pg") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        old, new = two.places["wal"].parent, two.second / "renamed"
+        made = {"nothing": "true", "a link": f"ln -s {new} {old}", "an empty folder": f"mkdir -p {old}/wal"}[instead]
+        subprocess.run(["sh", "-c", f"mv {old} {new} && {made}"], check=True)
+        try:
+            why = two.wait("told of it", lambda status: status["barred"] and not status["in_sync"], 10)["why"]
+            assert f"a folder above it was renamed, and it is at {new}/wal now" in why
+            assert "its old name" in why
+            assert "was renamed" in two.refused("promote")
+            one.wait("alone", lambda status: status["gate"] == "alone")
+            (one.wal / "meanwhile").write_text("rows")
+        finally:
+            subprocess.run(["sh", "-c", f"rm -rf {old}; mv {new} {old}"], check=True)
+        equal(nodes, one)
+        assert "was uncovered" not in str(two.status()["events"])
+        one.ctl("swap")
+        two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
+
+
+def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again() -> None:
+    with TwoNodes("mcn", second="tmpfs", below="pg") as nodes:
+        one = nodes.one
+        begin(nodes)
+        old, new = one.places["wal"].parent, one.second / "renamed"
+        old.rename(new)
+        try:
+            one.wait("told of it", lambda status: "was renamed" in status["why"] and status["role"] != "primary", 10)
+        finally:
+            new.rename(old)
+        one.wait("mended", lambda status: not status["barred"])
+        assert is_covered(one.places["wal"])
+        one.ctl("promote")
+        (one.wal / "file").write_text("rows")
+        equal(nodes, one)
+
+
 def test_a_stopped_mirror_does_not_keep_its_file_system_in_use() -> None:
     """So it can be checked or replaced. Who deletes the mirror's folder by hand then deletes none of its files."""
     with TwoNodes("mcd", disks={2: "256M"}) as nodes:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
@@ -121,6 +121,24 @@ def closed_after_failure(folder: Path) -> Iterator[None]:
     except (FarmError, OSError):
         close_copies(folder)
         raise
+
+
+def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
+    """While the node runs: raise Refused if a folder above a directory was renamed. Its mounts have moved with it."""
+    for path in config.paths:
+        if layers(path):
+            continue
+        places = [each for each in mounted_in(Path("/")) if each.name == path.name and each not in config.paths]
+        now = next((each for each in places if _is_own_cover(config, folder, each)), path.resolve())
+        if now != path or not path.is_dir():
+            cause = "a folder above it was renamed" + f", and it is at {now} now" * (now != path)
+            raise Refused(str(path), cause, "Give that folder its old name again. The mirror goes on by itself then")
+
+
+def _is_own_cover(config: MirrorConfig, folder: Path, path: Path) -> bool:
+    with suppress(OSError):  # another mount above `path` may hide it
+        return is_covered(path) and (path / NOTICE).read_text() == _notice(config, folder)
+    return False
 
 
 def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:

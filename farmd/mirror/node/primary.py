@@ -69,6 +69,8 @@ class PrimarySide:
         """Directories that were found uncovered, until the activity log says "everything" because of them."""
         self._is_touched = False
         """A directory was uncovered, and programs may still work in the bare copy."""
+        self._is_moved = False
+        """A folder above a directory was renamed."""
         self._paired = False
         """The data path sends every change to the peer."""
         self._gate = AckGate.CLOSED
@@ -194,6 +196,7 @@ class PrimarySide:
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
         everything and ends; 2. the programs go on writing to the bare copy, while both copies count as equal.
         """
+        self._refuse_if_moved()
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
         if self._uncovered:
             self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
@@ -211,9 +214,23 @@ class PrimarySide:
             raise
         self._is_touched, self._peer.barred = False, ""
 
+    def _refuse_if_moved(self) -> None:
+        """While a directory is not at its path, this node cannot serve: it stays out of the mirror, and says why."""
+        try:
+            covers.refuse_if_moved(self._config, self._folder)
+        except Refused as error:
+            self._is_moved, self._peer.barred = True, str(error)
+            self._post(LocalFailure(str(error)))
+            raise
+        if self._is_moved and self._child is None:
+            directories.clear(self._config, self._folder)  # A primary that stepped down could not find its mounts.
+        if self._is_moved and not self._is_touched:
+            self._peer.barred = ""
+        self._is_moved = False
+
     async def _mount_again(self) -> list[str]:
         """Mount missing directories again and return their paths. Raises FarmError."""
-        if self._child is None or not self._mounted or self._unmounting:
+        if self._child is None or not self._mounted or self._unmounting or self._is_moved:
             return []
         if self._image is not None:
             return [self._config.directory] if await asyncio.to_thread(self._image.mount) else []
