@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import FILE
-from tests.mirror.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal
+from tests.mirror.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -151,6 +151,39 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
         assert not (two.data / "only-two").exists()
         assert (two.data / "only-one").read_text() == "forced"
         equal(nodes)
+
+
+RESYNC_WAITS = """
+import asyncio, os
+from farmd.mirror.node.resync import Resync
+run = Resync.run
+async def later(*arguments):
+    while os.path.exists("{}"):
+        await asyncio.sleep(0.05)
+    await run(*arguments)
+Resync.run = later
+"""
+
+
+def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_tells_the_risk(tmp_path: Path) -> None:
+    waits = tmp_path / "waits"
+    disks = {2: "256M"}
+    with mutated(tmp_path, RESYNC_WAITS.format(waits)), TwoNodes("mhu", disks=disks, rate_bytes_s=1_000_000) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        (one.data / "table").write_bytes(os.urandom(16 * MB))
+        waits.touch()
+        two.ctl("start")
+        two.wait("an untouched target", lambda status: "this copy is still whole" in status["why"])
+        one.kill()
+        two.wait("whole", lambda status: not status["peer"]["connected"] and not status["half_synced"])
+
+        waits.unlink()
+        one.ctl("start")
+        one.ctl("promote")
+        two.wait("changed", lambda status: "there is only one whole copy" in status["why"])
 
 
 def test_a_half_synced_copy_is_refused() -> None:
