@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.errors import BadRequest, NotFound
 from farmd.config.mirrorfile import Directory, named
 
@@ -18,7 +19,7 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         path = Path(rest)
         if not path.is_dir():
             raise NotFound(rest, "there is no such directory", "Make it, then try again")
-        own = path.is_mount()
+        own = btrfs.is_mount_point(path.resolve())
         found.append(Directory(str(path.resolve()), told, image_bytes=image_bytes, own_mount=own))
     directories = named(tuple(found))
     _see_that_they_differ(directories)

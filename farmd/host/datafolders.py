@@ -23,6 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount
@@ -85,7 +86,7 @@ def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
     found = [os.path.realpath(folder) for folder in folders]
     for folder in found:
         os.makedirs(folder, exist_ok=True)
-    return [(folder, os.path.ismount(folder)) for folder in found]
+    return [(folder, btrfs.is_mount_point(Path(folder))) for folder in found]
 
 
 def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:

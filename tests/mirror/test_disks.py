@@ -16,9 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
-from tests.mirror.power import Disk, VolatileDisk
+from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK
-from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -173,35 +172,3 @@ def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> N
         subprocess.run(way_out[0].split(), check=True)
         two.ctl("promote")
         write(two.wal / "file", b"x")
-
-
-class SharingDisk(Disk):
-    """An XFS, whose files can share blocks."""
-
-    def make(self) -> None:
-        self.point.mkdir()
-        subprocess.run(["truncate", "-s", "512M", self.image], check=True)
-        subprocess.run(["mkfs.xfs", "-q", self.image], check=True)
-        self.mount()
-
-
-def test_the_last_whole_state_is_there_until_a_resync_has_ended() -> None:
-    with TwoNodes("elw", disks=DISKS, disk=SharingDisk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
-        files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
-        for name, data in files.items():
-            write(one.data / name, data)
-        two.kill()
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        for name in files:
-            write(one.data / name, os.urandom(1 << 20))
-        (one.data / "new").write_text("behind it")
-        two.ctl("start")
-        two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"])
-        until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
-        one.kill()
-        two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
-        assert "half-synced" in two.refused("promote")
-        two.ctl("promote", "--accept", "stale")
-        assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.handles import scoped
 from farmd.config import mirrorfile
@@ -117,7 +118,8 @@ def _open(path: Path) -> int:
     try:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        raise FarmError(str(path), f"it cannot be opened ({error.strerror})", "Make the directory") from error
+        step = "Make the directory; if a folder above it was renamed, give that its old name again"
+        raise FarmError(str(path), f"it cannot be opened ({error.strerror})", step) from error
 
 
 def check_own(config: MirrorConfig) -> None:
@@ -130,6 +132,17 @@ def check_own(config: MirrorConfig) -> None:
         if each.own_mount and all(mount.source == covers.SOURCE for mount in layers(Path(each.path))):
             cause = "it was a mount point when the mirror was created, and nothing is mounted there now"
             raise Refused(each.path, cause, "Mount its file system, then start again")
+
+
+def refuse_subvolumes(config: MirrorConfig) -> None:
+    """Before the first start: raise Refused if a subvolume of Btrfs lies below a directory. Later nobody can make one.
+
+    Its inode numbers are also those of other files, so the data path does not enter it.
+    """
+    for path in filter(Path.is_dir, config.paths):
+        if (found := btrfs.subvolume_below(path)) is not None:
+            cause = "it is a subvolume of Btrfs inside a mirrored directory, where programs could not use it"
+            raise Refused(str(found), cause, "Move it out of the directory, or copy its files into an ordinary folder")
 
 
 def unseen(mounted: Mapping[str, str]) -> list[str]:

@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.errors import Refused
 from farmd.mirror.node.snapshot import FICLONE, can_share
 
@@ -33,7 +34,7 @@ class DirectoryClone:
         """Make the empty folder `place`. Raises OSError. Ask `check_room` before the first round."""
         self._source, self.place = source, place
         # Files share blocks only within one file system. If `source` is a mount point, `place` is on another.
-        self.shares = can_share(place) and place.stat().st_dev == source.stat().st_dev
+        self.shares = can_share(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
         """By path: inode number, type and time of the last change when it was copied."""
         self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())
@@ -102,10 +103,19 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
             raise Refused(str(clone.place.parent), cause, "Make room, or use XFS or Btrfs, where a clone needs none")
 
 
+def _is_one_file_system(source: Path, place: Path) -> bool:
+    """Each subvolume of a Btrfs has a device number of its own."""
+    if not (btrfs.has(source) and btrfs.has(place)):
+        return source.stat().st_dev == place.stat().st_dev
+    return btrfs.file_system(source) == btrfs.file_system(place)
+
+
 def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
     """Share the source's blocks if possible. Otherwise write only blocks that differ, so that holes stay holes."""
     with source.open("rb", buffering=0) as old, open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
+            if btrfs.has(old.fileno()) and not os.fstat(new.fileno()).st_size:
+                btrfs.set_in_place(new.fileno(), btrfs.is_in_place(old.fileno()))
             fcntl.ioctl(new, FICLONE, old.fileno())
             return
         size, at = os.fstat(old.fileno()).st_size, 0

@@ -12,11 +12,11 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from farmd.base import libc
+from farmd.base import btrfs, libc
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused
 
@@ -32,6 +32,8 @@ class DirectoryIdentity:
     inode: int
     born_ns: int
     """Time of birth in nanoseconds since 1970; 0 if the file system keeps none."""
+    subvolume: int = 0
+    """On Btrfs, where a snapshot has the inode number and time of birth of its origin. 0: none, or not known."""
 
 
 def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:
@@ -44,10 +46,10 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
     found = [identity(fd) for fd in directories.values()]
     known = _read(path) if holds_copy else []
     for directory, now, before in zip(directories, found, known, strict=False):
-        if now != before:
+        if replace(now, subvolume=before.subvolume and now.subvolume) != before:
             raise _replaced(directory, folder, now, before)
     if found != known:
-        replace_file(path, json.dumps([astuple(one) for one in found]).encode())
+        replace_file(path, json.dumps([astuple(one)[: 3 if one.subvolume else 2] for one in found]).encode())
 
 
 def identity(fd: int) -> DirectoryIdentity:
@@ -57,12 +59,12 @@ def identity(fd: int) -> DirectoryIdentity:
     (told,) = struct.unpack_from("=I", answer)
     (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
     seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
-    return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0)
+    return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0, btrfs.subvolume(fd))
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:
     try:
-        return [DirectoryIdentity(int(inode), int(born_ns)) for inode, born_ns in json.loads(path.read_bytes())]
+        return [DirectoryIdentity(*map(int, one)) for one in json.loads(path.read_bytes())]
     except FileNotFoundError:
         return []  # the administrator has removed the file, as the error below advises
     except (OSError, ValueError, TypeError) as error:
@@ -71,10 +73,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
 
 
 def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:
-    cause = (
-        "it is not the directory that this node's copy was in"
-        f" (inode {now.inode}, made {_when(now)}; that one: inode {before.inode}, made {_when(before)})"
-    )
+    cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
     step = (
         f"Mount or bring back that one. If it is lost, run `farmctl mirror remove {folder.name}` here: a module's"
         " mirror begins anew by itself then. Create any other one again with --id, and start it"
@@ -82,5 +81,7 @@ def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: Dire
     return Refused(directory, cause, step)
 
 
-def _when(one: DirectoryIdentity) -> str:
-    return f"{datetime.fromtimestamp(one.born_ns // 1_000_000_000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+def _shown(one: DirectoryIdentity) -> str:
+    where = f" of subvolume {one.subvolume}" if one.subvolume else ""
+    born = datetime.fromtimestamp(one.born_ns // 1_000_000_000, UTC)
+    return f"inode {one.inode}{where}, made {born:%Y-%m-%d %H:%M:%S} UTC"

@@ -7,9 +7,10 @@ import asyncio
 import contextlib
 import errno
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.durable import sync_folder, write_all
 from farmd.base.errors import FarmError, Refused
 from farmd.config.mirrorfile import MirrorConfig
@@ -79,14 +80,14 @@ async def watch_room(config: MirrorConfig, folder: Path, post: Callable[[DiskRoo
     places, was_full = [backing(folder, each) for each in config.directories], False
     while True:
         with contextlib.suppress(OSError):  # the processes that use the disk report that it failed
-            if (is_full := _has_no_room(places)) != was_full:
+            if (is_full := any(map(_has_no_room, places))) != was_full:
                 was_full = is_full
                 post(DiskRoom(is_full))
         await asyncio.sleep(_LOOK_S)
 
 
-def _has_no_room(places: Sequence[Path]) -> bool:
-    return any(
-        disk.f_bfree * disk.f_frsize < min(_NO_ROOM_BYTES, disk.f_blocks * disk.f_frsize * 3 // 100)
-        for disk in map(os.statvfs, places)
-    )
+def _has_no_room(place: Path) -> bool:
+    disk = os.statvfs(place)
+    # Root may use all free blocks of an ext4. Btrfs also counts blocks as free that it keeps for names.
+    free = disk.f_bavail if btrfs.has(place) else disk.f_bfree
+    return free * disk.f_frsize < min(_NO_ROOM_BYTES, disk.f_blocks * disk.f_frsize * 3 // 100)

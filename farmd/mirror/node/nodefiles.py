@@ -34,6 +34,8 @@ class NodeFiles:
             # disk is mounted over the cover (`nofail`), and a database starts there. 3. This node covers it again. No
             # log names what the database has written.
             replace_file(folder / MUST_COMPARE_ALL, b"")
+        if not holds_copy:
+            directories.refuse_subvolumes(config)
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
             """The bare directory, or one root over several of them."""

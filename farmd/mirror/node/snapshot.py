@@ -15,12 +15,14 @@ import logging
 import os
 import shutil
 import socket
+import stat
 import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError
 from farmd.base.handles import scoped
@@ -122,10 +124,7 @@ class CopySnapshot:
                 if each.own_mount or not can_share(beside(each, _WHOLE)):
                     self._remove()
                     return
-                source, place = f"{backing(self._folder, each)}/.", beside(each, _WHOLE)
-                subprocess.run(["cp", "-a", "--reflink=always", source, place], check=True, capture_output=True)
-                with scoped(os.open(place, os.O_RDONLY | os.O_DIRECTORY)) as fd:
-                    sync_file_system(fd)
+                share_tree(backing(self._folder, each), beside(each, _WHOLE))
             replace_file(self._path, encode_slot(record, 0))
         except (OSError, subprocess.CalledProcessError) as error:
             _log.warning("the last whole state of this copy cannot be kept: %s", error)
@@ -165,6 +164,33 @@ def can_share(place: Path) -> bool:
     finally:
         one.unlink()
         two.unlink(missing_ok=True)
+
+
+def share_tree(source: Path, place: Path) -> None:
+    """Fill the empty folder `place` with files that share the blocks of those in `source`. Durable on return.
+
+    Raises OSError or CalledProcessError.
+    """
+    with scoped(os.open(place, os.O_RDONLY | os.O_DIRECTORY)) as fd:
+        if btrfs.has(fd):
+            _prepare_files(source, place, btrfs.is_in_place(fd))
+        subprocess.run(["cp", "-a", "--reflink=always", f"{source}/.", place], check=True, capture_output=True)
+        sync_file_system(fd)
+
+
+def _prepare_files(source: Path, place: Path, usual: bool) -> None:
+    """On Btrfs cp does not copy `chattr +C`. So make those files empty that differ from what is `usual` in `place`."""
+    for folder, _, names in os.walk(source):
+        for path in (Path(folder, name) for name in names):
+            if not stat.S_ISREG(path.lstat().st_mode):
+                continue
+            with scoped(os.open(path, os.O_RDONLY | os.O_NOFOLLOW)) as old:
+                if btrfs.is_in_place(old) == usual:
+                    continue
+            target = place / path.relative_to(source)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            with scoped(os.open(target, os.O_WRONLY | os.O_CREAT, 0o600)) as new:
+                btrfs.set_in_place(new, not usual)
 
 
 def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:

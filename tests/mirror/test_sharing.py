@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Mirrors on file systems whose files can share blocks: XFS, and Btrfs with its subvolumes and `chattr +C`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.base.handles import scoped
+from farmd.config.mirrorfile import Directory, MirrorConfig, save
+from farmd.host import datafolders
+from farmd.mirror.datapath.directories import refuse_subvolumes
+from farmd.mirror.node import directoryidentity
+from farmd.mirror.node.clone import DirectoryClone
+from farmd.mirror.node.snapshot import share_tree
+from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.power import Disk
+from tests.mirror.test_disks import write
+from tests.mirror.trees import differences
+from tests.mirror.writing import until
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+DISKS = {1: "512M", 2: "512M"}
+
+
+def run(*words: str | Path) -> None:
+    subprocess.run(words, check=True, capture_output=True)
+
+
+class Xfs(Disk):
+    """An XFS."""
+
+    program = "mkfs.xfs"
+
+    def make(self) -> None:
+        self.point.mkdir()
+        run("truncate", "-s", self._size, self.image)
+        run(self.program, "-q", self.image)
+        self.mount()
+
+
+class Btrfs(Xfs):
+    """A Btrfs."""
+
+    program = "mkfs.btrfs"
+
+
+class Subvolume(Btrfs):
+    """A Btrfs as databases have it: `data` is a subvolume, and its files are overwritten in place."""
+
+    def make(self) -> None:
+        super().make()
+        run("btrfs", "subvolume", "create", self.point / "data")
+        run("chattr", "+C", self.point / "data")
+
+
+@pytest.fixture(name="btrfs")
+def _btrfs(tmp_path: Path) -> Iterator[Path]:
+    disk = Subvolume(tmp_path / "image", tmp_path / "disk", "512M")
+    try:
+        disk.make()
+        yield disk.point
+    finally:
+        disk.unmount()
+
+
+@pytest.mark.parametrize("disk", [Xfs, Btrfs, Subvolume])
+def test_the_last_whole_state_is_there_until_a_resync_has_ended(disk: type[Disk]) -> None:
+    with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
+        for name, data in files.items():
+            write(one.data / name, data)
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        for name in files:
+            write(one.data / name, os.urandom(1 << 20))
+        (one.data / "new").write_text("behind it")
+        two.ctl("start")
+        two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"], 20)
+        until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
+        one.kill()
+        two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
+        assert "half-synced" in two.refused("promote")
+        two.ctl("promote", "--accept", "stale")
+        assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files
+
+
+@pytest.mark.parametrize("disk", [Btrfs, Subvolume])
+def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Disk]) -> None:
+    with TwoNodes("ebt", disks=DISKS, disk=disk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "folder").mkdir()
+        write(one.data / "folder/table", os.urandom(32 << 20))
+        write(one.data / "gone", b"soon")
+        os.link(one.data / "gone", one.data / "folder/link")
+        (one.data / "symlink").symlink_to("folder")
+        os.setxattr(one.data / "folder", "user.kind", b"tables")
+        equal(nodes, one)
+        one.ctl("swap")
+        two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
+        write(two.data / "last", b"acknowledged")
+
+        two.kill()
+        one.wait("alone", lambda status: not status["peer"]["connected"])
+        one.ctl("promote")
+        assert (one.data / "last").read_bytes() == b"acknowledged"
+        with (one.data / "folder/table").open("r+b") as table:
+            os.pwrite(table.fileno(), b"a row", 20 << 20)
+        (one.data / "gone").unlink()
+        (one.data / "last").rename(one.data / "folder/renamed")
+        two.ctl("start")
+        resync = one.wait_in_sync()["last_resync"]
+        assert resync["plan"] == "log"
+        equal(nodes, one)
+
+
+def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
+    """Btrfs counts the room that it keeps for names as free."""
+    with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
+        begin(nodes)
+        with suppress(OSError), (nodes.two.home / "ballast").open("wb", buffering=0) as ballast:
+            while True:
+                os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, 1 << 20)
+        assert nodes.two.wait("full", lambda status: status["full"], 10)["uptodate"]
+        (nodes.two.home / "ballast").unlink()
+        nodes.two.wait("with room", lambda status: not status["full"])
+        equal(nodes)
+
+
+def test_a_mirror_does_not_begin_with_a_subvolume_below_its_directory(btrfs: Path) -> None:
+    """Programs could not use it, and the first copy would mix its hard links up with others."""
+    data, folder = btrfs / "data", btrfs / "mirrors/m"
+    for each in (data / "tables", data / "mounted", folder):
+        each.mkdir(parents=True)
+    run("btrfs", "subvolume", "create", data / "tables/inner")
+    run("mount", "-t", "tmpfs", "other", data / "mounted")
+    config = MirrorConfig("m", "ab" * 16, 1, (Directory(str(data)),), "192.0.2.1:7800", "192.0.2.2:7800")
+    save(folder, config)
+
+    started = subprocess.run(
+        [sys.executable, "-m", "farmd.mirror.node", folder], capture_output=True, text=True, check=False, timeout=60
+    )
+
+    assert f"{data}/tables/inner: it is a subvolume" in started.stderr
+    (data / "tables/inner").rename(btrfs / "elsewhere")
+    refuse_subvolumes(config)
+
+
+@pytest.mark.parametrize("beside", ["+C", "-C"])
+def test_snapshot_and_clone_of_a_subvolume_share_the_blocks_of_both_kinds_of_files(btrfs: Path, beside: str) -> None:
+    data, snapshot = btrfs / "data", btrfs / "snapshot"
+    run("chattr", beside, btrfs)
+    (data / "folder").mkdir(mode=0o750)
+    write(data / "folder/in place", os.urandom(1 << 20))
+    run("chattr", "-C", data)
+    write(data / "copied on write", os.urandom(1 << 20))
+    os.link(data / "folder/in place", data / "link")
+    os.link(data / "copied on write", data / "folder/link")
+    snapshot.mkdir()
+
+    share_tree(data, snapshot)
+    clone = DirectoryClone(data, btrfs / "clone")
+    clone.follow()
+
+    assert differences(data, snapshot) == []
+    assert (clone.shares, clone.needs_bytes) == (True, 0)
+    for name in ("folder/in place", "copied on write"):
+        assert (clone.place / name).read_bytes() == (data / name).read_bytes()
+
+
+def test_a_subvolume_is_no_mount_point_for_a_module(btrfs: Path) -> None:
+    folders = [str(btrfs), str(btrfs / "data")]
+    assert datafolders.make(folders) == [(folders[0], True), (folders[1], False)]
+
+
+def test_an_old_snapshot_in_the_place_of_the_directory_is_not_taken_for_the_copy(btrfs: Path) -> None:
+    """It has the same inode number and time of birth, and lacks what was acknowledged since."""
+
+    def start(*, holds_copy: bool) -> None:
+        with scoped(os.open(btrfs / "data", os.O_RDONLY)) as fd:
+            directoryidentity.check(btrfs, {"data": fd}, holds_copy=holds_copy)
+
+    start(holds_copy=False)
+    run("btrfs", "subvolume", "snapshot", btrfs / "data", btrfs / "old")
+    start(holds_copy=True)
+    (btrfs / "data").rename(btrfs / "new")
+    (btrfs / "old").rename(btrfs / "data")
+    with pytest.raises(Refused, match="not the directory that this node's copy was in"):
+        start(holds_copy=True)
