@@ -30,7 +30,7 @@ enum mirror_event_kind {
 	MIRROR_EVENT_NAMES,	       // entries of the directory `handle`
 	MIRROR_EVENT_OVERFLOW,	       // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,       // everything that events up to `offset` named is on both disks
-	MIRROR_EVENT_WHOLE,	       // all of `handle`, a file that was cut, moved or linked, or outgrew 1 MiB
+	MIRROR_EVENT_WHOLE,	       // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
 	MIRROR_EVENT_NAME,	       // the name `text` in the directory `handle`, and what is below
 	MIRROR_EVENT_ANNOUNCING_AGAIN, // the answer to mirror_announce_again: from here on every zone is reported again
 	MIRROR_EVENT_ATTACHED,	       // a peer is attached: the copies were equal, and later changes go to both
@@ -108,7 +108,7 @@ int mirror_refuse(struct mirror *fs);
 // round of a resync and the attach after it, until mirror_thaw or mirror_stop.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
-// Files that have a name which the data path does not know (nameless.c): at most `room` of them. Before the caller
+// Files that have names, none of which the data path knows (nameless.c): at most `room` of them. Before the caller
 // attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path must drop the peer
 // at the next change of such a file.
 int mirror_nameless(struct mirror *fs, struct mirror_handle *out, int room);

@@ -55,7 +55,7 @@ struct inode {
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
 	atomic_int path_fd; // O_PATH, or -1: opened by handle when needed. adopt() sets it once; others only use it
-	atomic_int uses;    // reads and writes until `is_open`
+	atomic_int uses;    // counts reads and writes; after many, inode_open() keeps the file open
 	// `path_fd` can read and write. inode_open() stores this flag after `path_fd`, and loads it before `path_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
@@ -305,7 +305,7 @@ struct pending *peer_take_pending(struct mirror *fs); // stream_lock held
 void peer_finish(struct mirror *fs, struct pending *list, int error);
 
 // names.c
-#define FOREVER_S (365ull * 24 * 3600) // how long the kernel may remember what only it can change
+#define FOREVER_S (365ull * 24 * 3600) // how long the kernel may cache names and attributes
 // Looks a name up as for the kernel: the caller must call inode_forget(fs, inode, 1) some time.
 int names_look_up(struct mirror *fs, struct inode *parent, const char *name, struct stat *st, struct inode **inode);
 void fill_attr(struct fuse_attr *attr, const struct stat *st);

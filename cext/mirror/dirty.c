@@ -10,7 +10,8 @@
 // no change waits for them. If this node did not crash, they say what to send.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
-// name, or is renamed while it is large. A directory that is made, moved or removed is reported by name (dirty_name).
+// name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name
+// (dirty_name).
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>

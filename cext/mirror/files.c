@@ -13,8 +13,8 @@
 #include "../bulk.h"
 #include "datapath.h"
 
-#define ANY_SIZE (1ull << 32) // every file system holds files of this size
-#define LITTLE	 (64ull << 20)
+#define ANY_SIZE (1ull << 32)  // every file system holds files of this size
+#define LITTLE	 (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
 // Whether a file may grow to `end` bytes in its file system and in the activity log.
 static int range_fits(int fd, uint64_t end)
@@ -56,7 +56,7 @@ void do_read(struct worker *worker)
 	reply(worker, got < 0 ? event_after_io(worker->fs, (int)got) : 0, worker->room, got < 0 ? 0 : (size_t)got);
 }
 
-// Whether the caller is in the file's group. Then a set-group-ID bit without execution by the group may stay.
+// Whether the caller is in the file's group. Then the set-group-ID bit may stay, unless the group may execute the file.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;

@@ -32,7 +32,7 @@ static int acknowledge(struct receiver *receiver, struct intake *intake)
 	return send_ack(receiver, ACK_APPLIED, receiver->result->seq, 0, 0);
 }
 
-// An fsync gets an ack of its own when it is done, which is nearly always soon enough.
+// Whether to acknowledge the frame as soon as it is applied. A sync gets its own ack when the disk has done it.
 static bool wants_ack(const struct frame *frame)
 {
 	return frame->flags & WIRE_WANT_ACK && frame->op != WIRE_SYNC && frame->op != WIRE_SYNCFS;

@@ -29,7 +29,7 @@ _ONE_BIT = frozenset({ZoneKind.INODE, ZoneKind.WHOLE, ZoneKind.NAME})
 
 
 class ZoneState(StrEnum):
-    """What the log knows of one zone. It follows from the sets of `ActivityLog` that have the zone."""
+    """What the log knows of one zone. No field stores this: it depends on which sets of `ActivityLog` have the zone."""
 
     CLEAN = "clean"
     """The log does not name it."""
@@ -63,7 +63,7 @@ ZONE_TRANSITIONS: Transitions = {
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Most zones in the log, and most hot ones. From 3/4 of `hot` on, `wants_room` asks for fewer hot zones."""
+    """With `zones` zones the log says "everything". With more than 3/4 of `hot` hot zones, `wants_room` is true."""
 
     zones: int = 131_072
     hot: int = 1024
@@ -74,10 +74,10 @@ class JournalWriter(Protocol):
 
     @property
     def wants_dump(self) -> bool:
-        """It is time for `begin`."""
+        """The file is filling up, so the next write should be a dump (`begin`)."""
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Replace all lines by this dump."""
+        """Replace all lines by a *dump*: the fewest lines that give `bitmap`."""
 
     def append(self, lines: Sequence[Line]) -> bool:
         """Add lines."""
@@ -102,7 +102,7 @@ class Batch:
 
 
 class ActivityLog:
-    """See the module. Events have rising numbers; the log knows for each zone the last event that named it."""
+    """The log in memory. Events have rising numbers; the log knows for each zone the last event that named it."""
 
     def __init__(self, bounds: Bounds, bitmap: Bitmap | None = None) -> None:
         """Begin with an empty log, or with the `bitmap` that the journal holds from an earlier run."""
@@ -321,7 +321,7 @@ class ActivityLog:
     def _skips(self) -> bool:
         """Whether an event adds nothing, because the log says "everything" and the peer is away.
 
-        A log with too many zones says "everything" from now on.
+        If the log has too many zones, this method first makes it say "everything".
         """
         if self._everything is not None and not self._paired:
             self._everything = self._number

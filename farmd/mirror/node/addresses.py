@@ -56,7 +56,7 @@ class AddressWatch:
         now, control, wanted = shell.core.status(), shell.peer.control, new.arbiter
         if control is None:
             self._peer_arbiter = ""
-        # A primary that went on alone may also change: its old register denies the peer everything.
+        # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
         is_alone = control is None and now.gate is AckGate.ALONE
         may_change = now.phase in _NOT_PRIMARY or (
             (is_alone or self._peer_arbiter == wanted) and now.record.claim is None

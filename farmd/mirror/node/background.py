@@ -12,7 +12,7 @@ MESSAGE_BYTES = 192 * 1024
 """Most bytes of an order, an answer or an event."""
 
 Message = dict[str, Any]
-"""As in `farmd.base.line`, which would load asyncio into each child process."""
+"""The same type as in `farmd.base.line`. Importing that module would load asyncio into each child process."""
 
 
 class Background:
@@ -22,7 +22,7 @@ class Background:
         self._what, self._send = what, send
         self._thread: threading.Thread | None = None
         self.is_over = True
-        """The last work has ended, so the next may begin. Set this to give up work that goes on."""
+        """The last work has ended, so the next may begin. The owner sets this to abandon work that is still running."""
 
     def begin(self, work: Callable[..., Message], *fds: int) -> None:
         """Start `work`, which returns the event that reports its end. Raises ValueError if work is running.
@@ -31,7 +31,7 @@ class Background:
         """
         if not self.is_over:
             raise ValueError(f"{self._what} goes on already")
-        self.wait()  # it has reported its end, and exits at once
+        self.wait()  # the previous thread has ended its work, and exits at once
         self._thread = threading.Thread(target=self._run, args=(work, *map(os.dup, fds)))
         self.is_over = False
         self._thread.start()

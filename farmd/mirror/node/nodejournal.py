@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The journal (the activity log's file) of a node that has nothing mounted, and two marks beside it.
+"""The journal (the activity log's file) of a node that has nothing mounted, and two marker files beside it.
 
 While the directory is mounted, the data path's process writes the journal (`farmd.mirror.changelog.logkeeper`). At
 other times the node itself reads and replaces it, as the core commands.
@@ -25,7 +25,7 @@ MUST_COMPARE_ALL = "repairing"
 """While this file exists, the next resync must compare everything.
 
 It exists during a repair, because no log names half-repaired files. The node also makes it at its start if programs
-could write to the bare directory.
+could write to the bare directory, and while it waits for the data path to write "everything" into the journal.
 """
 UNTRUSTED = "records/untrusted"
 """This file says that the copy's disk has failed a write.

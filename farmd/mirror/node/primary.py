@@ -77,7 +77,7 @@ class PrimarySide:
         self._begun: dict[str, asyncio.Future[Message]] = {}
         """The last checkpoint and the last resync: futures that end with the data path's event."""
         self.drain_s = DRAIN_S
-        """DRAIN_S or FORCED_DRAIN_S, as the last order wants it."""
+        """FORCED_DRAIN_S if the last order to resign had `force`; otherwise DRAIN_S."""
         self.last_stats: Message = {}
         """What `stats` returned last."""
 
@@ -284,7 +284,8 @@ class PrimarySide:
     async def mark_everything(self) -> None:
         """Let the activity log say "everything": the next resync must compare all of both copies."""
         if self._mounted:
-            # Else: 1. the data path dies before its journal says so; 2. the record names a base that no log covers.
+            # The marker file of a repair says "everything" until the journal does. Without it: 1. the data path dies
+            # before it has written the journal; 2. the next resync trusts a log that lacks differences.
             self._journal.begin_repair()
             await self._data_path().do("log", everything=True)
             self._journal.end_repair()

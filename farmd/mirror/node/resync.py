@@ -197,7 +197,7 @@ class Resync:
     async def attach_stream(self, tree: PrimarySide, epoch: int, *, anew: bool = False) -> None:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
-        # Announced first, so that the peer does not take the end of the old stream for a failure.
+        # Announce the new stream first, so that the peer does not take the end of the old stream for a failure.
         self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
         if anew:
             await tree.end_stream()

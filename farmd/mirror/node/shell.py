@@ -88,7 +88,7 @@ class Shell:
         self.peer = MirrorPeer(config, keys, self.post)
         self.peer.handlers["takes-over"] = self._delay_claim
         self._may_go_on = asyncio.Event()
-        """This node may ask the arbiter to go on without the peer. Not set while it gives way: see `_delay_claim`."""
+        """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
@@ -331,7 +331,7 @@ class Shell:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # An OSError must stop the caller, which would rely on an incomplete log.
+        except FarmError as error:  # Not OSError: that must stop the caller, or it would trust an incomplete log.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECORDS)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Slows a resync or verify down when applications' writes take too long. `resync.pace` chooses the rate."""
+"""Slows a resync or verify down when applications' writes take too long.
+
+The controller in `farmd.mirror.resync.pace` chooses the rate.
+"""
 
 from __future__ import annotations
 

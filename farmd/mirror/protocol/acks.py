@@ -27,6 +27,6 @@ class AckGate(StrEnum):
     CLOSED = "closed"
     """The node is not primary and acknowledges nothing."""
     PEER = "peer"
-    """The node acknowledges only together with the peer. Without a connection no operation returns, in any mode."""
+    """The node acknowledges only together with the peer. Without a connection no change returns, in any mode."""
     ALONE = "alone"
     """The node needs no peer: the arbiter granted its generation, so the peer's older copy cannot be promoted."""

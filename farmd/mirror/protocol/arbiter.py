@@ -4,9 +4,9 @@
 All safety rests on one rule. A node becomes primary, or goes on without its peer, only after it has changed the
 register from the generation of its copy to a new generation. If both nodes try, only one succeeds.
 
-A witness (a third machine) or a store that both nodes reach keeps one register for both. The *operator's arbiter* is no
-machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a promotion
-is safe only if the administrator has made sure that the other node is down.
+The farm's voters, a witness (a third machine) or a store keep one register for both nodes. The *operator's arbiter* is
+no machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a
+promotion is safe only if the administrator has made sure that the other node is down.
 """
 
 from __future__ import annotations

@@ -117,7 +117,10 @@ def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> Non
 
 
 def announce_generation(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
-    """Say `Done` to a peer that has all data. When it answers `UpToDate`, this node rewrites the register `lost`."""
+    """Say `Done` to a peer that has all data.
+
+    `lost`: a register that has lost this node's generation. This node claims it when the peer has answered `UpToDate`.
+    """
     state.peer_sync, state.lost_register = PeerSync.CONFIRMING, lost
     state.peer_due_ns = now_ns + state.settings.answer_ns
     state.say(Done(state.record.generation, state.record.history))
@@ -197,8 +200,8 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     if claim.forced:
         cause = Cause.FIRST if claim.expected == BLANK else Cause.FORCED
     state.out += [StopReceiving(), LogUnsynced()]
-    # A forced claim may skip generations that the activity log does not cover. Without bases the next resync compares
-    # everything.
+    # A forced claim may skip generations that the activity log does not cover. So the node drops its bases (rule 9 in
+    # `core`), and the next resync compares everything.
     skipped = {"bases": frozenset[Generation]()} if claim.forced else {}
     state.begin_generation(now_ns, claim, cause, uptodate=True, was_primary=True, **skipped)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True

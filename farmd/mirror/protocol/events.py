@@ -114,7 +114,7 @@ class DiskFailed:
 
 @dataclass(frozen=True, slots=True)
 class CopyTouched:
-    """Somebody took the cover off a directory, so other programs could write to the bare copy."""
+    """Somebody unmounted the cover that hides a directory, so programs could write to the copy unreplicated."""
 
     path: str
 

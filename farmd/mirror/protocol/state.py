@@ -147,7 +147,7 @@ class MirrorState:
     hears that the peer goes on without it.
     """
     compare_all_next: bool = False
-    """The next resync must compare everything: the administrator ordered it."""
+    """The next resync must compare everything. An order to resync sets this, and so does `source.on_room`."""
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter."""
     resign_order: Demote | Stop | None = None

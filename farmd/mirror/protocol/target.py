@@ -20,7 +20,7 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
     before = state.record if state.record.uptodate else None
-    # With another generation the peer has served without this node.
+    # If the peer's generation differs from this node's, the peer has served without this node.
     state.missed_no_writes &= message.generation == state.record.generation
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
     state.persist(uptodate=False, **compared)

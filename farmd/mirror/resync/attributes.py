@@ -18,7 +18,7 @@ Attributes = dict[str, Any]
 
 
 def read(fd: int, st: os.stat_result) -> Attributes:
-    """The attributes, ready for JSON. Raises OSError."""
+    """The attributes, ready for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x` extended. Raises OSError."""
     found: Attributes = {"m": st.st_mode & 0o7777, "u": st.st_uid, "g": st.st_gid, "t": st.st_mtime_ns}
     extended = _extended(fd)
     if extended:

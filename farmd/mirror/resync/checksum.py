@@ -67,6 +67,8 @@ class Options:
     - `only`: compare nothing but these paths (see `second_look`). Not together with a memo.
     - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
       `only`.
+    - `resume`: skip what an interrupted run has already found equal.
+    - `probe_bytes`: with DIFF, how many bytes the source sends to measure the link's speed.
     """
 
     root: Path

@@ -2,7 +2,10 @@
 """The frames that the two nodes exchange in a resync from the log. Each has a kind, a JSON object and raw bytes.
 
 Paths are hexadecimal, because names may have any bytes. A frame describes a state, not a change: "this file has these
-contents". So a resync that was cut can simply be done again.
+contents". So an interrupted resync can simply be done again.
+
+Short keys in the JSON objects: `p` is a path, `n` a file's number of names (hard links), `a` its attributes
+(`attributes.read`), `o` an offset, `l` a length, and `r` a list of ranges.
 """
 
 from __future__ import annotations

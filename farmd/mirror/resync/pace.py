@@ -2,9 +2,10 @@
 """Sets the rate of a resync, so that applications hardly notice it.
 
 A few times a second the controller is told how long changes and syncs of applications take, and answers with a rate.
-While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth. Otherwise the rate
-falls: the slower the applications are, the more. The controller then skips a sample, because data queued at the old
-rate still delays applications. The rate stays between floor and ceiling, so a resync always ends.
+While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth; it doubles if no
+application writes. Otherwise the rate falls: the slower the applications are, the further it falls. The controller
+then skips a sample, because data queued at the old rate still delays applications. The rate stays between floor and
+ceiling, so a resync always ends.
 
 The controller measures the applications' usual latency before the resync, and again when the rate has been low for a
 while. Applications may be slower because they have more work: a resync that waited for their old speed would wait for

@@ -155,7 +155,7 @@ class RoundSender:
         except OSError as error:
             if error.errno in beneath.GONE:
                 self._link.send(Op.REMOVE, {"p": path.hex()})
-            elif error.errno != errno.EXDEV:  # then another file system is mounted there
+            elif error.errno != errno.EXDEV:  # EXDEV: another file system is mounted there, so skip the path
                 raise
             return
         with handles.scoped(fd):
@@ -241,6 +241,7 @@ class RoundSender:
                 self.left.paths |= paths
                 self.left.nameless.add(handle)
                 continue
+            # Prefer a name that has not changed: the target should have most of the file's contents there already.
             first = min(paths & kept or paths - self._changed or paths)
             self._done |= paths
             self._link.send(Op.NAMES, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
