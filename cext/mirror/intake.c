@@ -55,8 +55,8 @@ static bool is_over(const struct receiver *receiver)
 // Applies a frame. While the disk is full, tries the frame again until there is room or the primary drops this peer.
 // Applications on the primary wait meanwhile. No frame is skipped, so this copy stays a state that the primary's copy
 // once had, and may be promoted.
-static int apply_in_time(struct receiver *receiver, struct intake *intake, const struct frame *frame,
-			 const char *payload)
+static int apply_when_room(struct receiver *receiver, struct intake *intake, const struct frame *frame,
+			   const char *payload)
 {
 	int error = apply_frame(receiver, frame, payload);
 
@@ -77,7 +77,7 @@ static int apply_one(struct receiver *receiver, struct intake *intake, const str
 
 	if (wrong)
 		return receiver_fail(receiver, EBADMSG, wrong);
-	error = apply_in_time(receiver, intake, frame, payload);
+	error = apply_when_room(receiver, intake, frame, payload);
 	if (error == -EIO)
 		distrust_copy(receiver);
 	if (error) {

@@ -315,11 +315,11 @@ NO_RESYNC_BEHIND = """
 from farmd.mirror.node.comparisons import Comparisons
 Comparisons._repair_is_open = property(lambda self: False, lambda self, value: None)
 from farmd.mirror.node.nodejournal import NodeJournal
-NodeJournal.begin_repair = lambda self: None
+NodeJournal.set_must_compare_all = lambda self: None
 """
 NOTHING_NOTED = """
 from farmd.mirror.node.nodejournal import NodeJournal
-NodeJournal.begin_repair = lambda self: None
+NodeJournal.set_must_compare_all = lambda self: None
 """
 
 

@@ -35,7 +35,7 @@ class Chance:
     def has_little(self) -> bool:
         return self._random.random() < 0.5
 
-    was_quick = was_much = is_complete = has_little
+    was_quick = sent_much = is_complete = has_little
 
 
 def test_the_steps_of_a_resync_follow_each_other_as_their_table_says() -> None:

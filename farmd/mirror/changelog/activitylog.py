@@ -63,7 +63,7 @@ ZONE_TRANSITIONS: Transitions = {
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """With `zones` zones the log says "everything". With more than 3/4 of `hot` hot zones, `wants_room` is true."""
+    """With `zones` zones the log says "everything". More than 3/4 of `hot` hot zones count as many."""
 
     zones: int = 131_072
     hot: int = 1024
@@ -300,7 +300,7 @@ class ActivityLog:
         return not self._unlogged and not (self._paired and (self._last_event or self.everything))
 
     @property
-    def wants_room(self) -> bool:
+    def has_many_hot_zones(self) -> bool:
         """Many zones are hot: it is time for a checkpoint, or for `cool` while the peer is away."""
         return len(self._hot) > self._bounds.hot * 3 // 4
 

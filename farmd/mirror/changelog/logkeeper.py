@@ -177,7 +177,7 @@ class LogKeeper:
                     for_node.append(event)
             self._log.write_to(self._file)
             # A peer that was just attached has everything, so a checkpoint now empties the log.
-            room = self._log.wants_room or any(event.kind is EventKind.ATTACHED for event in events)
+            room = self._log.has_many_hot_zones or any(event.kind is EventKind.ATTACHED for event in events)
         if events:
             self.fs.confirm(events[-1].number)
         for event in for_node:

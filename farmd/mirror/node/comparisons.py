@@ -41,14 +41,14 @@ class Comparisons:
     def __init__(
         self,
         resync: Resync,
-        tree: PrimarySide,
+        primary: PrimarySide,
         post: Callable[[on.Event], None],
         tasks: Tasks,
         order: Callable[[Order, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
         """`tasks` end with the connection to the peer. `order` gives the core an order."""
-        self._resync, self._tree, self._post = resync, tree, post
+        self._resync, self._primary, self._post = resync, primary, post
         self._tasks, self._order, self._epoch = tasks, order, epoch
         self.job: Job | None = None
         self._repair_is_open = False
@@ -147,19 +147,19 @@ class Comparisons:
     async def _look_again(
         self, epoch: int, names: tuple[bytes, ...], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
-        resync, tree, freeze_s = self._resync, self._tree, self._resync.config.freeze_s
+        resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
         try:
-            async with asyncio.timeout(freeze_s), changes_suspended(tree):
-                await tree.settle()
+            async with asyncio.timeout(freeze_s), changes_suspended(primary):
+                await primary.settle()
                 resync.running = RunningWork("repair" if repair else "verify", suspends_changes=True)
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
-                await tree.note_repair(begins=True)
+                await primary.note_repair(begins=True)
                 again, found = await resync.run_pass(PassMode.SYNC, Reads.CONTENTS, only=names)
                 if found:
-                    await resync.attach_stream(tree, epoch, anew=True)
-                await tree.note_repair(begins=False)
+                    await resync.attach_stream(primary, epoch, anew=True)
+                await primary.note_repair(begins=False)
                 self._repair_is_open = False
                 return again, found
         except TimeoutError as error:

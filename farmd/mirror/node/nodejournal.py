@@ -67,7 +67,7 @@ class NodeJournal:
         """Begin an empty journal and remove the marks: both copies are equal."""
         clear(self.path, self.owner)
         self.covers_unsynced = False
-        self.end_repair()
+        self.clear_must_compare_all()
         if self.is_untrusted:
             self._untrusted.unlink()
             sync_folder(self._untrusted.parent)
@@ -96,14 +96,14 @@ class NodeJournal:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""
         clear(self.path, self.owner, Bitmap(everything=True))
         self.covers_unsynced = False
-        self.end_repair()
+        self.clear_must_compare_all()
 
-    def begin_repair(self) -> None:
+    def set_must_compare_all(self) -> None:
         """A repair of the peer's copy begins. Until it ends, the journal lacks some differences, also after a crash."""
         self._repair_mark.touch()
         sync_folder(self.path.parent)
 
-    def end_repair(self) -> None:
+    def clear_must_compare_all(self) -> None:
         """The repair is complete, or the journal now says "everything"."""
         if self.must_compare_all:
             self._repair_mark.unlink()

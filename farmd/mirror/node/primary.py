@@ -286,15 +286,15 @@ class PrimarySide:
         if self._mounted:
             # The marker file of a repair says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
-            self._journal.begin_repair()
+            self._journal.set_must_compare_all()
             await self._data_path().do("log", everything=True)
-            self._journal.end_repair()
+            self._journal.clear_must_compare_all()
         else:
             self._journal.mark_everything()
 
     async def note_repair(self, *, begins: bool) -> None:
         """Note that a repair of the peer's copy begins or is complete; durable on return."""
-        await asyncio.to_thread(self._journal.begin_repair if begins else self._journal.end_repair)
+        await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
     async def log_says_everything(self) -> bool:
         """Whether the activity log says only "everything", so that both copies must be compared."""

@@ -38,7 +38,7 @@ _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
 _ROUNDS = 5
 PROBE_BYTES = 8 << 20
-READS = 8
+READ_FACTOR = 8
 """A throttled pass may read this many bytes for each byte that it may send: reading disturbs applications less."""
 _PATH_SHOWN = 200
 NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
@@ -98,7 +98,7 @@ class Resync:
 
     async def pace(self, rate_bytes_s: int) -> None:
         """Limit how fast the running work sends, and in proportion how fast both nodes read; 0: no limit."""
-        self._rate, reads = rate_bytes_s, READS * rate_bytes_s
+        self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
         if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
             self._peer.say({KIND: "pace", "read_bytes_s": reads})
@@ -136,19 +136,19 @@ class Resync:
         for path in self._records.glob("checksum*"):
             path.unlink()
 
-    async def run(self, tree: PrimarySide, epoch: int) -> None:
+    async def run(self, primary: PrimarySide, epoch: int) -> None:
         """Make the peer equal and attach it: from the activity log if possible, else by comparing everything."""
         self._rate = self.ceiling_bytes_s
-        if not await tree.log_says_everything():
+        if not await primary.log_says_everything():
             try:
-                await self._from_log(tree, epoch)
+                await self._from_log(primary, epoch)
                 return
             except LogWrong as error:
                 _log.warning("%s", error)
-                await tree.mark_everything()
-        await self._by_comparing(tree, epoch)
+                await primary.mark_everything()
+        await self._by_comparing(primary, epoch)
 
-    async def _from_log(self, tree: PrimarySide, epoch: int) -> None:
+    async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
         self.running = RunningWork("resync from the log")
         try:
             zones_token, token = _token(), _token()
@@ -158,13 +158,13 @@ class Resync:
             async with self._awaited(zones_token):
                 zones = await self._peer.call(ConnectionKind.ZONES, zones_token)
                 with zones, await self._peer.call(ConnectionKind.STREAM, token) as stream:
-                    result = await tree.resync_from_log(zones, stream, token, epoch, self._rate)
+                    result = await primary.resync_from_log(zones, stream, token, epoch, self._rate)
             self.last = {"plan": "log", "passes": result["rounds"], "bytes_moved": result["bytes_moved"]}
             self.last |= {"names": result["files"], "seconds": result["seconds"]}
         finally:
             self.running = None
 
-    async def _by_comparing(self, tree: PrimarySide, epoch: int) -> None:
+    async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
         self.running = work = RunningWork("resync")
         try:
             for _ in range(_ROUNDS):
@@ -172,15 +172,15 @@ class Resync:
                 await self._sync(work, self._rate)
                 if time.monotonic() - began < _QUICK_S:
                     break
-            async with changes_suspended(tree):
+            async with changes_suspended(primary):
                 work.suspends_changes = True
-                await self._last_pass(tree, work, epoch)
+                await self._last_pass(primary, work, epoch)
             self.last = {"plan": "compare", "passes": work.passes, "bytes_moved": work.bytes_moved}
             self.last |= {"names": work.names_differing, "seconds": round(time.monotonic() - work.began, 3)}
         finally:
             self.running = None
 
-    async def _last_pass(self, tree: PrimarySide, work: RunningWork, epoch: int) -> None:
+    async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
         try:
             async with asyncio.timeout(self.config.freeze_s):
                 counters, found = await self._sync(work, 0)
@@ -192,17 +192,17 @@ class Resync:
             for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
                 cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
             raise FarmError("resync", cause, "Move or remove it on the primary; is something else writing there?")
-        await self.attach_stream(tree, epoch)
+        await self.attach_stream(primary, epoch)
 
-    async def attach_stream(self, tree: PrimarySide, epoch: int, *, anew: bool = False) -> None:
+    async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
         # Announce the new stream first, so that the peer does not take the end of the old stream for a failure.
         self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
         if anew:
-            await tree.end_stream()
+            await primary.end_stream()
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
-            await tree.attach(sock, token, epoch)
+            await primary.attach(sock, token, epoch)
 
     async def _sync(self, work: RunningWork, rate: int) -> tuple[dict[str, int], list[Difference]]:
         counters, found = await self.run_pass(PassMode.SYNC, Reads.QUICK, rate=rate)
@@ -274,13 +274,13 @@ def _said_by_peer(cause: str) -> PeerError:
 
 
 @asynccontextmanager
-async def changes_suspended(tree: PrimarySide) -> AsyncIterator[None]:
+async def changes_suspended(primary: PrimarySide) -> AsyncIterator[None]:
     """Suspend changes inside this context. They resume in any case."""
     try:
-        await tree.freeze()
+        await primary.freeze()
         yield
     finally:
-        await asyncio.shield(tree.thaw())
+        await asyncio.shield(primary.thaw())
 
 
 def _token() -> int:

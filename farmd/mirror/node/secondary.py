@@ -79,7 +79,7 @@ class SecondarySide:
         """Changes have come since the copy was last synced to its disk. A power loss could take them."""
         self._tasks = Tasks()
         self._syncing: asyncio.Task[None] | None = None
-        """The sync that `let_go` begins. It is not in `_tasks`, because `stop` must not wait for it."""
+        """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
         """The core allows the primary to change this copy."""
         self.on_failed_disk: Callable[[], None] = lambda: None
@@ -125,7 +125,7 @@ class SecondarySide:
         self._announced.clear()
         self._names.clear()
         async with self._child_lock:
-            self.let_go()
+            self.begin_stopping()
         await self._tasks.wait()
 
     async def hold(self, ms: int) -> None:
@@ -139,7 +139,7 @@ class SecondarySide:
             )
         await self._child.do("hold", ms=ms)
 
-    def let_go(self) -> None:
+    def begin_stopping(self) -> None:
         """The primary is gone: begin to end the child, and to sync what came from it.
 
         Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must

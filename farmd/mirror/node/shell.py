@@ -152,7 +152,7 @@ class Shell:
         self._connection_tasks.cancel()
         await self._connection_tasks.wait()
         await self.primary.detach()
-        self.secondary.let_go()
+        self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
             # This copy's disk failed a write. The receiving process has left a mark that says so.

@@ -103,7 +103,7 @@ def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
 
 
 def main() -> None:
-    """Run until the agent orders the end or is gone."""
+    """Run until the agent closes its socket or is gone."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--control", type=int, required=True, metavar="FD")
     arguments = parser.parse_args()

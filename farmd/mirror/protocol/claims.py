@@ -126,7 +126,7 @@ def announce_generation(state: MirrorState, now_ns: int, lost: Register | None =
     state.say(Done(state.record.generation, state.record.history))
 
 
-def drop_hopeless(state: MirrorState) -> None:
+def drop_outdated_claim(state: MirrorState) -> None:
     """Drop a claim that can never be granted: the peer has already moved the register on from `expected`."""
     claim, theirs = state.record.claim, state.peer_hello
     if claim is None or theirs is None or theirs.generation in (claim.expected, claim.new):

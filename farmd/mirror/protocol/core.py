@@ -242,7 +242,7 @@ class MirrorCore:
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
             case BecomeTarget():
-                claims.drop_hopeless(state)
+                claims.drop_outdated_claim(state)
                 if self._handshake() is HandshakeResult.TARGET:
                     target.on_become_target(state, message)
             case TargetReady():
@@ -288,7 +288,7 @@ class MirrorCore:
     def _act_on_peer(self, now_ns: int) -> None:
         """Decide what to do about the peer. Called after every change in what either node says of itself."""
         state = self._state
-        claims.drop_hopeless(state)
+        claims.drop_outdated_claim(state)
         source.finish_resync(state, now_ns)
         result = self._handshake()
         if result is HandshakeResult.STEP_DOWN:

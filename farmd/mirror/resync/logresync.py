@@ -115,7 +115,7 @@ class LogResync:
         """See `ResyncProgress`."""
         return time.monotonic() - self._round_began < _QUICK_S
 
-    def was_much(self) -> bool:
+    def sent_much(self) -> bool:
         """See `ResyncProgress`."""
         return self._sender.content_bytes > _SYNC_BYTES
 

@@ -80,7 +80,7 @@ class ResyncProgress(Protocol):
     def was_quick(self) -> bool:
         """The round before took so little time that the last one can follow."""
 
-    def was_much(self) -> bool:
+    def sent_much(self) -> bool:
         """The round before sent so much that another resync should not have to send it again."""
 
     def is_complete(self) -> bool:
@@ -95,7 +95,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             break
         yield ResyncStep.FIND_NAMES
         yield from _round(progress)
-        if progress.was_much() and progress.is_complete():
+        if progress.sent_much() and progress.is_complete():
             yield ResyncStep.SYNC_DISKS
             yield ResyncStep.FORGET_SENT
         if progress.was_quick():

@@ -84,7 +84,7 @@ class _LogResync:
         self._rounds -= 1
         return self._rounds == 0
 
-    def was_much(self) -> bool:
+    def sent_much(self) -> bool:
         return self._random.random() < 0.5
 
     def is_complete(self) -> bool:
