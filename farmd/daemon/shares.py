@@ -17,6 +17,7 @@ from typing import NamedTuple, Protocol
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
+from farmd.base.tasks import Tasks
 from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
@@ -75,7 +76,9 @@ class ModuleShares:
         """By module of mode `mirror`: asks its register whether the other node has taken over. Raises FarmError."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
-        self._taking: dict[int, asyncio.Task[None]] = {}
+        self._tasks = Tasks()
+        self._taking: set[int] = set()
+        """Groups whose clients a task asks for now."""
         self._wishes: dict[str, _Wish] = {}
         self._news = asyncio.Event()
         self._path = config.state_dir / "lowered.json"
@@ -94,6 +97,12 @@ class ModuleShares:
 
     async def run(self) -> None:
         """Bring the engine to what is wanted, and look again each second: another engine may have taken its place."""
+        try:
+            await self._follow()
+        finally:
+            self._tasks.cancel()
+
+    async def _follow(self) -> None:
         while True:
             self._news.clear()
             with suppress(FarmError):
@@ -120,8 +129,9 @@ class ModuleShares:
         if not wish.serves:
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
-            self._taking[group] = task = asyncio.create_task(self._take(group, wish.module.name))
-            task.add_done_callback(lambda _: self._taking.pop(group))
+            self._taking.add(group)
+            task = self._tasks.start(self._take(group, wish.module.name))
+            task.add_done_callback(lambda _: self._taking.remove(group))
 
     async def _take(self, group: int, name: str) -> None:
         """A primary takes clients only if its data still count.

@@ -183,7 +183,7 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         shares.is_replaced["heavy"] = AsyncMock(side_effect=[register])
         shares.want(DATABASE, True, "", is_ordered=False)
         await shares._bring(GROUP, shares._wishes["heavy"], report)
-        await asyncio.gather(*shares._taking.values())
+        await shares._tasks.wait()
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
 
     assert asyncio.run(work()) == [ME] * takes
