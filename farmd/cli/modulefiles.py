@@ -250,17 +250,13 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
 
 def _newest(copy: Mapping[str, Any]) -> str:
     """Which of a mirror's two servers has all data."""
-    if copy.get("in_sync"):
-        return "one of them"
-    if copy.get("role") == "primary" and not copy.get("split"):
-        return "this one, as only this one has all data"
-    peer = copy.get("peer", {})
-    if copy.get("split") or not peer.get("connected") or not peer["generation"]:
-        return "the one that ran it last: the other one may lack data"
-    mine, theirs = (int(one["generation"].partition("-")[0]) if one["uptodate"] else 0 for one in (copy, peer))
-    if mine == theirs:
-        return "one of them"
-    return "this one, as only this one has all data" if mine > theirs else "the other one, as only that has all data"
+    is_primary = copy.get("role") == "primary" and not copy.get("split")
+    return {
+        "neither": "one of them",
+        "this": "this one, as only this one has all data",
+        "peer": "the other one, as only that has all data",
+        None: "the one that ran it last: the other one may lack data",
+    }["neither" if copy.get("in_sync") else "this" if is_primary else copy.get("newer")]
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:

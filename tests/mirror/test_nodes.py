@@ -142,6 +142,7 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
         status = one.wait("split", lambda status: bool(status["split"]))
         assert status["history"]
         assert status["peer_history"]
+        assert status["newer"] is None
         assert not status["in_sync"]
         assert "split brain" in two.refused("promote")
         assert (two.data / "only-two").exists(), "nothing is merged by itself"

@@ -55,7 +55,7 @@ from farmd.mirror.protocol.events import (
     ServingEnded,
     VerifyEnded,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEntry, Relation, relation
+from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Done, Hello, Plan, Resigned, TargetReady, UpToDate
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Promote, ResyncOrder, Stop, VerifyOrder
@@ -660,3 +660,8 @@ def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
     assert isinstance(told, Tell)
     assert (str(told.news), told.text) == ("mirror.peer-slow", "the peer's disk is slow")
     assert node.status().peer_sync is PeerSync.SYNCED
+
+
+def test_the_newer_copy_is_the_one_that_is_up_to_date_in_the_later_generation() -> None:
+    assert [newer(G2, G1), newer(G1, G2), newer(G1, G1)] == ["this", "peer", "neither"]
+    assert [newer(G1, None), newer(None, G1), newer(None, None)] == ["this", "peer", "neither"]

@@ -51,24 +51,22 @@ def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
 DATABASE: Any = {"name": "db", "mode": "mirror", "services": ["postgresql@15-main"]}
 
 
-def copy(role: str, mine: str, theirs: str | None, *, in_sync: bool = False) -> dict[str, Any]:
-    """A mirror's status with both generations; `theirs` None: the peer does not answer."""
-    peer = {"connected": theirs is not None, "generation": theirs, "uptodate": theirs is not None}
-    return {"role": role, "generation": mine, "uptodate": role != "target", "in_sync": in_sync, "peer": peer}
+def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, Any]:
+    """A mirror's status; `newer` None: the peer does not answer."""
+    return {"role": role, "generation": "7-a", "newer": newer, "in_sync": in_sync, "peer": {"connected": bool(newer)}}
 
 
 @pytest.mark.parametrize(
     ("status", "where"),
     [
-        (copy("secondary", "7-a", "7-a", in_sync=True), "one of them"),
-        (copy("waiting", "7-a", "7-a"), "one of them"),
-        (copy("waiting", "0", None), "the one that ran it last"),
+        (copy("secondary", "neither", in_sync=True), "one of them"),
+        (copy("waiting", "neither"), "one of them"),
+        (copy("waiting", None) | {"generation": "0"}, "the one that ran it last"),
         ({"role": "stopped", "in_sync": False}, "the one that ran it last"),
-        (copy("primary", "8-b", "8-c") | {"split": True}, "the one that ran it last"),
-        (copy("primary", "8-b", None), "this one"),
-        (copy("waiting", "10-b", "9-a"), "this one"),
-        (copy("waiting", "9-a", "10-b"), "the other one"),
-        (copy("target", "7-a", "7-a"), "the other one"),
+        (copy("primary", None) | {"split": True}, "the one that ran it last"),
+        (copy("primary", None), "this one"),
+        (copy("waiting", "this"), "this one"),
+        (copy("waiting", "peer"), "the other one"),
     ],
 )
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
@@ -80,4 +78,4 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
     with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
-        without_farmd(DATABASE, copy("waiting", "7-a", None))
+        without_farmd(DATABASE, copy("waiting", None))

@@ -13,7 +13,7 @@ from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.shell import Shell
-from farmd.mirror.protocol.generation import BLANK, Cause, History
+from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
@@ -47,6 +47,7 @@ async def node_status(shell: Shell) -> dict[str, Any]:
         "half_synced": status.record.half_synced,
         "can_go_back": shell.can_go_back,
         "split": status.split_brain,
+        "newer": _newer(shell) if status.connected and not status.split_brain else None,
         "full": status.full,
         "gate": status.gate.value,
         "ack": config.ack,
@@ -81,6 +82,14 @@ def _peer(shell: Shell, *, connected: bool) -> dict[str, Any]:
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
     }
+
+
+def _newer(shell: Shell) -> str | None:
+    """Which copy has data that the other lacks; None if the peer has not said what it has."""
+    mine, theirs = shell.core.record, shell.peer.hello
+    if theirs is None:
+        return None
+    return newer(mine.generation if mine.uptodate else None, theirs.generation if theirs.uptodate else None)
 
 
 def _snapshot(shell: Shell, phase: MirrorPhase) -> str:
