@@ -9,27 +9,28 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, TimedOut
+from farmd.base.errors import BadRequest, FarmError, TimedOut
 from farmd.cli.moduledrill import drill
 from farmd.cli.modulefiles import PROMOTION_S, add, check, remove
 from farmd.cli.modulewriting import convert, edit, new, package, undo
 from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
-from farmd.cli.status import condition, list_modules, modules_table, require_started
+from farmd.cli.status import condition, list_modules, modules_table, require_started, start_failure
 from farmd.config.module import BootPolicy
 
 if TYPE_CHECKING:
+    from farmd.client import Client
     from farmd.model.answers import ModuleData
 
 _FOLLOW_S = 0.5
+_QUIET_S = 2.0
+"""What a module waits for is told after so long: each start waits for something for a moment."""
 _LOG_EVENTS = 1000
 
 
 def module_names(incomplete: str) -> list[str]:
     """Names of this node's modules, for the shell's completion."""
-    from farmd.base.errors import FarmError
-
     try:
         modules = Session.from_environment().client().modules().data["modules"]
     except FarmError:
@@ -60,7 +61,7 @@ def show(session: Session, module: ModuleArgument) -> None:
 
 @verb(any_node=True)
 def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Start a module on this node, and wait until it is ready."""
+    """Start a module on this node, and wait until it is ready. Exit status 7 if it still waits for something then."""
     _order(session, module, "start", "Ready", wait)
 
 
@@ -121,8 +122,54 @@ def boot(
 
 @verb(any_node=True)
 def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Mode mirror: let the module's other node run it. Give this order on the primary."""
-    _order(session, module, "swap", "SECOND", wait)
+    """Mode mirror: let the module's other node run it, and wait until it is well there. Give this order on the primary.
+
+    It is refused if a service is masked or not installed there. It fails if the application does not start there.
+    """
+    here = session.client()
+    there = _other_node(session, here.module(module).data) if wait else None
+    if there is None:
+        _order(session, module, "swap", "SECOND", wait)
+        return
+    answer = _patient(session).client().order_module(module, "swap")
+    session.show(answer, condition(_arrived(here, there, module, wait)))
+
+
+def _other_node(session: Session, data: ModuleData) -> Client | None:
+    """None if it cannot be asked: not all farms' nodes take orders from each other."""
+    if "peer" not in data:
+        return None
+    there = replace(session, node=data["peer"]).client()
+    try:
+        there.module(data["name"])
+    except FarmError as error:
+        note(f"farmctl: {data['peer']} cannot be asked whether {data['name']} starts there: {error.cause}")
+        return None
+    return there
+
+
+def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
+    """The module here, when it follows the other node, where it is well. Raises FarmError with where it is instead."""
+    mine, theirs = here.module(module).data, there.module(module).data
+    peer, failure = mine["peer"], ""
+
+    def is_settled() -> bool:
+        nonlocal mine, theirs, failure
+        mine, theirs = here.module(module).data, there.module(module).data
+        failure = start_failure(theirs)
+        if failure:
+            return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
+        return theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready")
+
+    is_over = wait_until(is_settled, wait_s)
+    if failure:
+        now = "It runs here again" if mine["serving"] else f"Here {condition(mine)}"
+        step = f"{now}. Mend that on {peer}, then run `farmctl --node {peer} module start {module}`"
+        raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
+    if not is_over:
+        text = f"it is not well on {peer} after {wait_s:g} s: there {condition(theirs)}; here {condition(mine)}"
+        raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
+    return mine
 
 
 @verb(any_node=True)
@@ -158,35 +205,42 @@ def waitstate(
     session.tell("Module", data, condition(data))
 
 
-def _wait(
-    session: Session, module: str, target: str, wait_s: float, *, ends_early: bool, moves: bool = False
-) -> ModuleData:
-    """The module when it is in the state `target`, or, with `ends_early`, when it will not be so by itself.
-
-    A module that `moves` between nodes waits for something all the time.
-    """
+def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
+    """The module when it is in the state `target`, or, with `ends_early`, when its application does not start."""
     client = session.client()
     data = client.module(module).data
+    tell_at_s, told = time.monotonic() + _QUIET_S, ""
 
     def is_settled() -> bool:
-        nonlocal data
+        nonlocal data, told
         data = client.module(module).data
         is_there = target in (data["readiness"], data["state"])
-        is_stuck = ends_early and (data["trouble"] or (data["waits_for"] and not moves))
-        return bool((is_there and (target == "Ready" or data["readiness"] != "Transient")) or is_stuck)
+        if (is_there and (target == "Ready" or data["readiness"] != "Transient")) or (
+            ends_early and start_failure(data)
+        ):
+            return True
+        if ends_early and data["waits_for"] not in ("", told) and time.monotonic() >= tell_at_s:
+            told = data["waits_for"]
+            note(condition(data))
+        return False
 
     if not wait_until(is_settled, wait_s):
-        text = f"it is still {data['state']} ({data['readiness']}) after {wait_s:g} s"
-        raise TimedOut(f"module {module}", text, f"See `farmctl module show {module}`")
+        why = f", and waits: {data['waits_for']}" if data["waits_for"] else ""
+        text = f"it is still {data['state']} ({data['readiness']}) after {wait_s:g} s{why}"
+        raise TimedOut(f"module {module}", text, data.get("way_out") or f"See `farmctl module show {module}`")
     return data
 
 
+def _patient(session: Session) -> Session:
+    """For an order that moves a module."""
+    return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
+
+
 def _order(session: Session, module: str, verb_: str, target: str, wait_s: float, accept: str = "") -> None:
-    moves = verb_ in ("swap", "prim")
-    patient = replace(session, timeout_s=max(session.timeout_s, PROMOTION_S)) if moves else session
+    patient = _patient(session) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, {"accept": accept} if accept else None)
-    data = _wait(session, module, target, wait_s, ends_early=True, moves=moves) if wait_s else None
-    if data is not None and target == "Ready":
+    data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
+    if data is not None and target != "STOP":
         require_started(data)
     session.show(answer, answer.data["text"] if data is None else condition(data))
 

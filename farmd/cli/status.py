@@ -175,9 +175,14 @@ def condition(module: ModuleData) -> str:
     return f"{module['name']} is {module['state']} ({module['readiness']}){f': {trouble}' if trouble else ''}"
 
 
+def start_failure(module: ModuleData) -> str:
+    """Why the module's application does not start; "" if it has not failed."""
+    return module["trouble"] or (module["waits_for"] if module.get("fails") else "")
+
+
 def require_started(module: ModuleData) -> None:
     """Raises FarmError if the module's application does not start."""
-    if trouble := module["trouble"] or (module.get("fails") and module["waits_for"]):
+    if trouble := start_failure(module):
         name = module["name"]
         step = f"Mend that, then run `farmctl module start {name}`; its scripts wrote `farmctl module output {name}`"
         raise FarmError(f"module {name}", trouble, step)

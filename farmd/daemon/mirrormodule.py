@@ -188,6 +188,8 @@ class MirrorModule:
         if not self._seen.peer_wanted:
             step = f"Run `farmctl --node {self._peer.name} module start {self._keeper.config.name}` first"
             raise Refused(name, f"it is stopped on {self._peer.name}, or farmd does not run there", step)
+        if self._seen.in_view and self._seen.peer_in_view:  # Else the other node asks for it, and does not wait long.
+            await self.fitness.refuse_unfit_peer()
         self._shall_leave = True
         self.wake()
 

@@ -13,7 +13,7 @@ from farmd.base.errors import BadRequest, NotPermitted
 from farmd.daemon.apirequest import Body, Query
 from farmd.daemon.moduleplan import weigh_here
 from farmd.daemon.part import ApiPath
-from farmd.model.answers import Operation, OutputData, PlanData
+from farmd.model.answers import ModuleFitnessData, Operation, OutputData, PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.resources import ResourceState
 from farmd.model.wishes import ReadyWishes
@@ -71,10 +71,15 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         ApiPath("/v1/modules", "ModuleList", lambda _: host.modules()),
         ApiPath("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
         ApiPath("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
+        ApiPath("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
         ApiPath("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_order=False),
         ApiPath("/v1/modules/{module}/say", "Operation", say, "POST", is_order=False),
         ApiPath("/v1/modules/{module}/{verb}", "Operation", order, "POST", AccessRole.CONTROL),
     )
+
+
+async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
+    return ModuleFitnessData(missing=await host.pair(_name(request)).fitness.missing())
 
 
 async def _wishes(request: Request) -> ReadyWishes:

@@ -13,7 +13,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.config.farmconfig import FarmConfig
-from farmd.config.module import BootPolicy, ModuleConfig
+from farmd.config.module import BootPolicy
 from farmd.config.modulepair import mirror_of
 from farmd.daemon import moduleapi, moduleplan
 from farmd.daemon.applicationfence import fence_applications
@@ -25,7 +25,7 @@ from farmd.daemon.formermirrors import FormerMirrors
 from farmd.daemon.lightmodule import WILLS, LightModule
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.moduleproblems import NOT_IN_FORCE, module_problems
+from farmd.daemon.moduleproblems import NOT_IN_FORCE, is_in_force, module_problems
 from farmd.daemon.pairclients import clients_here
 from farmd.daemon.part import Part, PartStatus
 from farmd.daemon.server import Daemon
@@ -261,6 +261,7 @@ class ModuleHost(Part):
         data = self._data(self._keeper(name))
         await self._under_lease([data])
         if name in self._pairs:
+            data["peer"] = self._pairs[name].peer
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 
@@ -298,11 +299,14 @@ class ModuleHost(Part):
             await keeper.begin()  # What an earlier version of it has left running ends, too.
         return Operation(accepted=True, text=f"{name} {_ORDERS[verb]}")
 
-    async def _order_pair(self, name: str, verb: str, accept: str) -> Operation:
-        """Which of its two nodes a module of mode mirror runs on."""
-        pair = self._pairs.get(name)
-        if pair is None:
+    def pair(self, name: str) -> MirrorModule:
+        """A module of mode mirror. Raises Refused."""
+        if name not in self._pairs:
             raise Refused(f"module {name}", "it is not of mode mirror, so no other node has its data", "See its mode")
+        return self._pairs[name]
+
+    async def _order_pair(self, name: str, verb: str, accept: str) -> Operation:
+        pair = self.pair(name)
         if verb == "trial":
             self._trials[name].begin()
         else:
@@ -373,18 +377,6 @@ class ModuleHost(Part):
 
     def _tell(self, name: str, kind: str, text: str, **more: object) -> None:
         self._daemon.tell(kind, f"{name} {text}", {"module": name, **more})
-
-
-def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:
-    """Whether the farm uses the VIPs and rules of `module` as this node's files have it."""
-    found = {
-        (rule.vip, rule.protocol, rule.ports, rule.affinity)
-        for rule in config.rules
-        if config.groups[rule.group].name == module.name
-    }
-    wanted = {(rule.vip, rule.protocol, rule.ports, rule.affinity) for rule in module.rules}
-    has_group = not module.has_group or module.name in {group.name for group in config.groups}
-    return found == wanted and set(module.vips) <= set(config.vips) and has_group
 
 
 def _data(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:

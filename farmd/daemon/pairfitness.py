@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, Refused
 from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.module import ModuleConfig
@@ -28,6 +28,7 @@ from farmd.modules.outside import TellWhy
 from farmd.modules.takeover import CopyRole
 
 _LOOK_S = 3.0
+_ASK_S = 3.0
 _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Between two looks, and if somebody may be mending something."""
 _REPLACED = " (deleted)"
@@ -63,6 +64,25 @@ class PairFitness:
         text = f"module {name} is stopped on {peer}, so it would not take over"
         return ProblemData(severity="error", text=text, next_step=step, module=name)
 
+    async def missing(self) -> str:
+        """Which of the application's services systemd would not even try to start on this server, and why; or ""."""
+        for unit in self._config.units:
+            state = await systemd.show(unit)
+            if state.load in ("not-found", "masked"):
+                return f"{unit} {state.trouble}"
+        return ""
+
+    async def refuse_unfit_peer(self) -> None:
+        """Raises Refused if the other server says that a service is `missing`. Its silence stops nobody."""
+        name, peer = self._config.name, self._peer
+        try:
+            said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
+        except FarmError:
+            return
+        if missing := said.data["missing"]:
+            step = f"It stays here. Mend that on {peer}, then hand it over again"
+            raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
+
     async def _look(self, role: CopyRole) -> None:
         name = self._config.name
         wrong, step = await (self._unfit() if role is CopyRole.SECONDARY else self._left_out())
@@ -96,10 +116,8 @@ class PairFitness:
     async def _unfit(self) -> tuple[str, str]:
         """Why the application could not start on this server."""
         before = "could not start on this server: "
-        for unit in self._config.services:
-            state = await systemd.show(unit)
-            if state.load in ("not-found", "masked"):
-                return f"{before}{unit} {state.trouble}", f"Install it as on {self._peer}"
+        if missing := await self.missing():
+            return f"{before}{missing}", f"Install it as on {self._peer}"
         for rule in self._config.rules:
             # It need not listen on each port of a range itself.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):

@@ -174,12 +174,21 @@ class ModuleData(TypedDict):
     vips: list[str]
     checks: list[CheckData]
     decisions: list[DecisionData]
+    peer: NotRequired[str]
+    """Of one module of mode mirror: its other node."""
     trial: NotRequired[TrialData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]
     """Of one module of mode mirror: a digest of each file that has to be the same on its other node."""
     at_boot: NotRequired[str]
     """Whether it starts with this server: on, off, or auto, as it was before."""
+
+
+class ModuleFitnessData(TypedDict):
+    """kind ModuleFitness: whether the answering node could start a module of mode mirror now."""
+
+    missing: str
+    """Such as `mariadb is masked`; empty if it has all services."""
 
 
 class ModuleList(TypedDict):
@@ -267,6 +276,18 @@ class DrillData(TypedDict):
     at: str
     good: bool
     text: str
+
+
+class TimedSwapData(TypedDict):
+    """kind TimedSwap: the answering node has handed a module over in a drill, and was its client meanwhile."""
+
+    asked: str
+    """The target of the check with which it asks. Empty: it only sees where the module is well."""
+    running: bool
+    pause_ms: int
+    """The longest time between two answers."""
+    trouble: str
+    """Why the other node has not answered so far; empty when it has."""
 
 
 class ThirdVoteData(TypedDict):

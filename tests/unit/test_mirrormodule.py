@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Modules of mode `mirror`: who asks for their clients, what a mirror's status means, how long a drill was."""
+"""Modules of mode `mirror`: who asks for their clients, and what a mirror's status means."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -14,7 +15,6 @@ import pytest
 
 from farmd.base.errors import PeerError, Refused
 from farmd.daemon.copyseen import seen_of
-from farmd.daemon.drill import pause_ms
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.pairclients import clients_here
 from farmd.daemon.shares import owner_weights
@@ -132,6 +132,20 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
             asyncio.run(module.swap())
 
 
+@pytest.mark.parametrize("said", ["mariadb is masked", "", None])
+def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
+    """None: its farmd does not answer."""
+    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors.look.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    nodes.call.side_effect = [PeerError("node2", "silent", "") if said is None else MagicMock(data={"missing": said})]
+    module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+
+    with pytest.raises(Refused, match=f"could not start on node2: {said}") if said else nullcontext():
+        asyncio.run(module.swap())
+    assert module._shall_leave is not bool(said)
+
+
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
     new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": []}
@@ -197,14 +211,6 @@ def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_
     mirrors.keep.assert_called_once()
 
 
-def test_a_drill_is_as_long_as_nobody_had_the_clients() -> None:
-    def change(seconds: str, weight: int) -> Any:
-        return {"type": "weight.changed", "at": f"2026-01-01T00:00:{seconds}Z", "data": {"weight": weight}}
-
-    assert pause_ms([change("01.000", 0)]) is None
-    assert pause_ms([change("01.000", 0), change("01.750", 100)]) == 750
-
-
 def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Delivery `directed`: their frames never came here."""
     vip = farms.VIP4
@@ -265,7 +271,8 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
         return [call.args[0] for call in keeper.allow.call_args_list]
 
     async def run() -> None:
-        module = module_with(mirrors, keeper, engine)
+        fit = AsyncMock(return_value=MagicMock(data={"missing": ""}))
+        module = module_with(mirrors, keeper, engine, AsyncMock(call=fit))
         await allowed(module)
         if not is_drained:
             await module.swap()

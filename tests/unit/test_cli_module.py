@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Orders of `farmctl module` end well only if what was ordered is so."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.cli.module import start, swap
+from farmd.cli.session import Session
+from farmd.client import Answer
+
+SESSION = Session(Path())
+PRIM: dict[str, Any] = {"name": "db", "peer": "node2", "state": "PRIM", "readiness": "Ready", "serving": True}
+PRIM |= {"trouble": "", "waits_for": "", "checks": []}
+SECOND = PRIM | {"state": "SECOND", "serving": False}
+STARTS = SECOND | {"state": "WAIT", "readiness": "Transient"}
+WAITS = STARTS | {"readiness": "NotReady", "waits_for": "192.0.2.1 does not answer"}
+GAVE_UP = WAITS | {"state": "STOP", "trouble": "stopped for good: mariadb ended with status 1"}
+
+
+class NodeSays:
+    """What a farmd says of the module, one thing at each question, and the last for ever. Nothing: it is silent."""
+
+    def __init__(self, said: list[dict[str, Any]]) -> None:
+        self._said = said
+
+    def module(self, _: str) -> Answer[Any]:
+        if not self._said:
+            raise PeerError("node2", "it takes no orders", "")
+        return Answer(self._said.pop(0) if self._said[1:] else self._said[0], "", "", (), {})
+
+    def order_module(self, *_: object) -> Answer[Any]:
+        return Answer({"text": "ordered"}, "", "", (), {})
+
+
+def nodes_say(monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]]) -> None:
+    nodes = {None: NodeSays(here), "node2": NodeSays(there)}
+    monkeypatch.setattr(Session, "client", lambda session: nodes[session.node])
+    monkeypatch.setattr("farmd.cli.session._POLL_S", 0.001)
+
+
+def test_a_start_outlasts_what_it_waits_for(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    nodes_say(monkeypatch, [WAITS, WAITS, WAITS, PRIM], [])
+    monkeypatch.setattr("farmd.cli.module._QUIET_S", 0)
+    start(SESSION, "db")
+    assert capsys.readouterr() == ("db is PRIM (Ready)\n", "db is WAIT (NotReady): 192.0.2.1 does not answer\n")
+
+
+def test_a_start_that_still_waits_says_for_what(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [WAITS | {"way_out": "Run this"}], [])
+    with pytest.raises(TimedOut, match=r"still WAIT .* waits: 192.0.2.1 does not answer. Run this"):
+        start(SESSION, "db", 0.02)
+
+
+@pytest.mark.parametrize("there", [[SECOND, STARTS, STARTS, PRIM], []], ids=["asked", "silent"])
+def test_a_swap_ends_well_when_the_other_node_has_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], there: list[dict[str, Any]]
+) -> None:
+    is_silent = not there
+    nodes_say(monkeypatch, [PRIM, PRIM, SECOND], there)
+    swap(SESSION, "db")
+    said = capsys.readouterr()
+    assert (said.out, "node2 cannot be asked" in said.err) == ("db is SECOND (Ready)\n", is_silent)
+
+
+def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This node is SECOND for a while, and the other one PRIM until a check has looked."""
+    nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
+    with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. It runs here again"):
+        swap(SESSION, "db")
+
+
+def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM, SECOND], [SECOND, WAITS])
+    with pytest.raises(TimedOut, match=r"there db is WAIT .* does not answer; here db is SECOND"):
+        swap(SESSION, "db", 0.02)
