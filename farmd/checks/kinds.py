@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from ipaddress import ip_address
+from urllib.parse import urlsplit
 
 from farmd.checks.address import AddressCheck
 from farmd.checks.dns import DnsCheck
@@ -18,15 +19,11 @@ from farmd.checks.probe import CheckContext, ModuleProbe
 from farmd.checks.process import ProcessCheck
 from farmd.checks.script import ScriptCheck
 from farmd.checks.service import ServiceCheck
-from farmd.checks.tcp import TcpCheck
+from farmd.checks.tcp import DatabaseProbe, TcpCheck
 from farmd.config.module import CheckKind, ModuleCheck, host_port
 
 _DNS_PORT = 53
-_SPEAKING: dict[str, Callable[[str, int], ModuleProbe]] = {
-    "": TcpCheck,
-    "mysql": MysqlCheck,
-    "postgresql": PostgresqlCheck,
-}
+_SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck}
 
 
 def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
@@ -34,9 +31,20 @@ def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     return _MAKERS[check.kind](check, around)
 
 
+def asked_at(check: ModuleCheck) -> str:
+    """The host that `check` asks as a client does; "" if it looks at something else."""
+    if check.kind is CheckKind.TCP:
+        return host_port(check.target)[0]
+    if check.kind is CheckKind.DNS:
+        return host_port(check.target.split("@", 1)[1], _DNS_PORT)[0]
+    return (urlsplit(check.target).hostname or "") if check.kind is CheckKind.HTTP else ""
+
+
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     host, port = host_port(check.target)
-    return _SPEAKING[check.speaks](around.reached(host), port)
+    if not check.speaks:
+        return TcpCheck(around.reached(host), port)
+    return _SPEAKING[check.speaks](around.reached(host), port, from_afar=around.from_afar)
 
 
 def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:

@@ -43,3 +43,5 @@ class CheckContext:
     """Where its script runs, and nothing else."""
     reached: Callable[[str], str] = lambda host: host
     """Where this node itself serves the clients of an address: a balancer outside may have it."""
+    from_afar: bool = False
+    """The application runs on another server, so the check is one of its clients there."""

@@ -36,9 +36,11 @@ class DatabaseProbe(ModuleProbe):
     title = ""
     """What people call it."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, *, from_afar: bool = False) -> None:
+        """`from_afar`: it runs on another server, which the loopback address does not reach."""
         self._host = host
         self._port = port
+        self._from_afar = from_afar
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Returns when it takes clients. Raises CheckFailed, OSError, EOFError."""
@@ -47,7 +49,7 @@ class DatabaseProbe(ModuleProbe):
     async def look(self) -> str:
         """That it takes clients."""
         itself = "127.0.0.1" if ip_address(self._host).version == 4 else "::1"
-        reader, writer = await connect(self._host, self._port, local_addr=(itself, 0))
+        reader, writer = await connect(self._host, self._port, local_addr=None if self._from_afar else (itself, 0))
         try:
             await self.ask(reader, writer)
         except (OSError, EOFError) as error:

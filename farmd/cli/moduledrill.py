@@ -29,7 +29,8 @@ def drill(
 ) -> None:
     """Mode mirror: rehearse a failover. The module goes to its other node and back; clients lose connections twice.
 
-    No data is lost. At the end it says how long clients had to wait.
+    No data is lost. The node that hands over asks at the VIP again and again. At the end it says how long it got no
+    answer.
 
     With --standby clients notice nothing. The other node starts the application on a clone of its copy, without a
     network, asks it something, and throws the clone away.

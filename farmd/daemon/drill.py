@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed.
+"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed (`timedswap`).
 
 Or it only starts on a clone of its other node's copy (`standbytrial`), which nobody notices.
 """
@@ -10,8 +10,8 @@ import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
 from pathlib import Path
+from urllib.parse import quote
 
 from starlette.requests import Request
 
@@ -22,16 +22,16 @@ from farmd.base.phrases import listed
 from farmd.client import module_path
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.eventlog import KEEP, EventLog
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.standbytrial import FAILED, PASSED
-from farmd.model.answers import DrillData, EventData, Operation, TrialData
+from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole
 
 _POLL_S = 0.1
 _TRIAL_POLL_S = 0.5
 _LONGEST_S = 120.0
-_VIEW_S = 10.0
+_ANSWER_S = 90.0
+"""How long an application that was started may take until it answers clients."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _DONE, _FAILED = "module.drilled", "module.drill_failed"
 
@@ -39,7 +39,7 @@ _DONE, _FAILED = "module.drilled", "module.drill_failed"
 class DrillDesk(Part):
     """One drill at a time; its end is an event of this node, which keeps the last one of each module."""
 
-    def __init__(self, nodes: ClusterNodes, events: EventLog, tell: TellEvent, file: Path) -> None:
+    def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
         """`file` outlives the events."""
         self.name = "drills"
         self._file = file
@@ -48,7 +48,6 @@ class DrillDesk(Part):
             self._last = json.loads(file.read_text())
         self.endpoints = (ApiPath("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
         self._nodes = nodes
-        self._events = events
         self._tell = tell
         self._asked: asyncio.Queue[tuple[str, str, str, bool]] = asyncio.Queue(1)
         self._running = ""
@@ -78,14 +77,15 @@ class DrillDesk(Part):
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
 
     async def _drill(self, module: str, first: str, second: str) -> None:
-        pauses_ms = []
+        path, ways = f"/v1/drills/{quote(module, safe='')}/swap", []
         for source, target in ((first, second), (second, first)):
-            before = self._events.last_id
-            await self._nodes.call(source, "POST", f"{module_path(module)}/swap", {}, within_s=_LONGEST_S)
+            await self._nodes.call(source, "POST", path, {}, within_s=_LONGEST_S)
             await self._wait(module, {target: _SERVES, source: _FOLLOWS})
-            pauses_ms.append(await self._pause_ms(before))
-        waited = listed([f"{pause} ms" for pause in pauses_ms])
-        text = f"{module} went from {first} to {second} and back in a drill: clients waited {waited}"
+            ways.append(await self._timed(source, path))
+        pauses_ms = [way["pause_ms"] for way in ways]
+        waited, asked = listed([f"{pause} ms" for pause in pauses_ms]), ways[0]["asked"]
+        seen = f"clients waited {waited} for an answer at {asked}" if asked else f"it was well nowhere for {waited}"
+        text = f"{module} went from {first} to {second} and back in a drill: {seen}"
         self._end(module, pauses_ms, text)
 
     async def show(self) -> PartStatus:
@@ -100,13 +100,17 @@ class DrillDesk(Part):
         with suppress(OSError):  # It was told all the same.
             replace_file(self._file, json.dumps(self._last).encode())
 
-    async def _pause_ms(self, before: int) -> int:
-        """How long nobody had the clients. A primary is ready a moment before the view gives it the clients."""
-        for _ in range(round(_VIEW_S / _POLL_S)):
-            if (pause := pause_ms(self._events.since(before, KEEP))) is not None:
-                return pause
+    async def _timed(self, node: str, path: str) -> TimedSwapData:
+        """What the node saw that has handed over. A primary is ready a moment before it answers clients."""
+        for _ in range(round(_ANSWER_S / _POLL_S)):
+            way: TimedSwapData = (await self._nodes.call(node, "GET", path)).data
+            if not way["running"]:
+                break
             await asyncio.sleep(_POLL_S)
-        raise TimedOut("the clients", f"no server has got them within {_VIEW_S:g} s", "See `farmctl status`")
+        if way["trouble"]:
+            cause = f"it does not answer {node}: {way['trouble']}"
+            raise FarmError("its new primary", cause, "See `farmctl status`")
+        return way
 
     async def _try(self, module: str, node: str) -> None:
         await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {})
@@ -129,36 +133,32 @@ class DrillDesk(Part):
 
     async def _states(self, module: str) -> dict[str, tuple[str, str]]:
         """By node that has the module."""
+        return _states(await self._modules(module))
+
+    async def _modules(self, module: str) -> dict[str, ModuleData]:
         answers = await self._nodes.call_all("GET", module_path(module))
-        return {
-            node: (answer.data["state"], answer.data["readiness"])
-            for node, answer in answers.items()
-            if not isinstance(answer, FarmError)
-        }
+        return {node: answer.data for node, answer in answers.items() if not isinstance(answer, FarmError)}
 
     async def _wait(self, module: str, wanted: Mapping[str, tuple[str, str]]) -> None:
         states: Mapping[str, tuple[str, str]] = {}
         try:
             async with asyncio.timeout(_LONGEST_S):
                 while True:
-                    states = await self._states(module)
-                    if states == wanted:
+                    found = await self._modules(module)
+                    if (states := _states(found)) == wanted:
                         return
+                    for node, data in found.items():
+                        if data["trouble"]:
+                            raise FarmError(f"module {module}", f"on {node} it {data['trouble']}", "Mend that")
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as error:
             step = f"See `farmctl module log {module}`"
             raise TimedOut(f"module {module}", f"after {_LONGEST_S:g} s {_said(states)}", step) from error
 
 
+def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
+    return {node: (data["state"], data["readiness"]) for node, data in found.items()}
+
+
 def _said(states: Mapping[str, tuple[str, str]]) -> str:
     return ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items()) or "no node"
-
-
-def pause_ms(events: Sequence[EventData]) -> int | None:
-    """From the moment at which nobody had the clients to that at which somebody had them; None: nobody has them yet."""
-    changes = [event for event in events if event["type"] == "weight.changed"]
-    given = next((event["at"] for event in changes if not event["data"]["weight"]), None)
-    taken = next((event["at"] for event in reversed(changes) if event["data"]["weight"]), None)
-    if given is None or taken is None:
-        return None
-    return round((datetime.fromisoformat(taken) - datetime.fromisoformat(given)).total_seconds() * 1000)

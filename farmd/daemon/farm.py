@@ -34,6 +34,7 @@ from farmd.daemon.socketcensus import SocketCensus
 from farmd.daemon.storydesk import StoryDesk
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.thirdvote import VoteKeeper
+from farmd.daemon.timedswap import TimedSwaps
 from farmd.filter.control import Filter
 from farmd.host import listeners, reach, setup
 from farmd.model.answers import ProblemData
@@ -97,8 +98,7 @@ class LocalFarm:
             registers = Registers(config, keys, daemon.launcher, daemon.tell)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
-        daemon.add(StoryDesk(config, daemon, nodes))
-        daemon.add(DrillDesk(nodes, daemon.events, daemon.tell, config.state_dir / "drills.json"))
+        self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
         self._orders = OrderKeeper(config, self._engine, configs.store)
         daemon.add(self._orders)
@@ -114,6 +114,13 @@ class LocalFarm:
             if event["type"] != UNWRITTEN:
                 self._on_event(event)
         self._tell_attachments()
+
+    def _add_desks(self, nodes: ClusterNodes) -> None:
+        """The parts that tell of failovers, and that rehearse them."""
+        config, daemon = self._config, self._daemon
+        daemon.add(StoryDesk(config, daemon, nodes))
+        daemon.add(DrillDesk(nodes, daemon.tell, config.state_dir / "drills.json"))
+        daemon.add(TimedSwaps(config, self._modules, nodes))
 
     def _tell_attachments(self) -> None:
         for one in () if self._filter is None else self._filter.attachments:

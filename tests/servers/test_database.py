@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+import json
+import time
 from pathlib import Path
 
 import pytest
 
+from farmd.cli.errors import ExitCode
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
@@ -45,6 +48,38 @@ def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:
     database.must(lab, first, "farmctl", "module", "swap", "db")
     in_order(lab, other(first))
     Farm(lab).wait("programs on all servers reach it there", all_reach_one)
+
+
+def test_a_swap_to_a_server_where_it_cannot_start_fails_and_says_why(lab: Lab) -> None:
+    here = primary(lab)
+    there, unit, swap = other(here), "postgresql@15-main", ["farmctl", "module", "swap", "db", "--wait", "180"]
+    in_order(lab, here)
+
+    database.must(lab, there, "systemctl", "mask", unit)
+    refused = lab.server(here).run(swap)
+    database.must(lab, there, "systemctl", "unmask", unit)
+    assert refused.returncode == ExitCode.REFUSED
+    assert f"it could not start on {there}: {unit} is masked" in refused.stderr
+
+    program = "/usr/lib/postgresql/15/bin/postgres"
+    database.must(lab, there, "chmod", "-x", program)
+    failed = lab.server(here).run(swap)
+    database.must(lab, there, "chmod", "+x", program)
+    assert failed.returncode == ExitCode.FAILED
+    assert f"it did not start on {there}" in failed.stderr
+    assert "It runs here again" in failed.stderr
+    database.must(lab, there, "farmctl", "module", "start", "db")
+    in_order(lab, here)
+
+
+def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: Path) -> None:
+    in_order(lab, primary(lab))
+    with committing_clients(lab, tmp_path) as commits:
+        began_ns = time.monotonic_ns()
+        said = database.must(lab, "node3", "farmctl", "--json", "module", "drill", "db", "--yes")
+        goes_on(lab, commits)
+        first_ns, last_ns = commits.pause_ns(began_ns)
+    assert max(json.loads(said)["data"]["pauses_ms"]) == pytest.approx((last_ns - first_ns) / 1e6, rel=0.3, abs=300)
 
 
 def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: Path) -> None:

@@ -157,6 +157,15 @@ def test_mysql(answer: bytes, expected: str) -> None:
     served(answer, test, greets=True)
 
 
+def test_a_mysql_that_knows_no_account_of_another_server_has_answered_it() -> None:
+    async def test(port: int) -> None:
+        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
+        assert "takes clients" in await said(build(check, CheckContext(from_afar=True)))
+        assert "not allowed" in await said(build(check, CheckContext()))
+
+    served(b"\x15\0\0\0\xff\x6a\x04Host is not allowed", test, greets=True)
+
+
 def test_a_port_without_tls_is_no_https() -> None:
     async def test(port: int) -> None:
         check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/")

@@ -6,15 +6,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.client import Answer
 from farmd.daemon import api
 from farmd.daemon.drill import DrillDesk
-from farmd.daemon.eventlog import EventLog
 from tests.unit.fakefarmd import FakeFarmd
 from tests.unit.test_console import send
 
@@ -22,40 +22,38 @@ PAUSE_MS = 250
 
 
 class ClusterOfThree:
-    """Two nodes have the module. A swap takes its clients away, and gives them to the other node after a while."""
+    """Two nodes have the module. The one that hands over says how long it got no answer."""
 
-    def __init__(self, folder: Path) -> None:
-        self.now = datetime(2026, 8, 1, tzinfo=UTC)
-        self.events = EventLog(folder, now=lambda: self.now)
+    def __init__(self) -> None:
         self.states = {"node1": "PRIM", "node2": "SECOND"}
         self.swapped: list[str] = []
+        self.timed = {"asked": "192.0.2.1:5432", "running": False, "pause_ms": PAUSE_MS, "trouble": ""}
+        self.troubles = dict.fromkeys(self.states, "")
 
     async def call(
         self, node: str, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = 5.0
     ) -> Answer[Any]:
-        assert (method, path, self.states[node]) == ("POST", "/v1/modules/db/swap", "PRIM")
-        self.swapped.append(node)
-        self.events.append("weight.changed", "", {"weight": 0})
-        self.now += timedelta(milliseconds=PAUSE_MS)
-        self.events.append("weight.changed", "", {"weight": 100})
-        self.states = {name: "SECOND" if name == node else "PRIM" for name in self.states}
-        return Answer({}, node, "", (), {})
+        assert (path, self.states[node]) == ("/v1/drills/db/swap", "PRIM" if method == "POST" else "SECOND")
+        if method == "POST" and not any(self.troubles.values()):
+            self.swapped.append(node)
+            self.states = {name: "SECOND" if name == node else "PRIM" for name in self.states}
+        return Answer(self.timed, node, "", (), {})
 
     async def call_all(self, method: str, path: str) -> dict[str, Answer[Any] | FarmError]:
         has = {
-            name: Answer({"state": state, "readiness": "Ready"}, name, "", (), {})
+            name: Answer({"state": state, "readiness": "Ready", "trouble": self.troubles[name]}, name, "", (), {})
             for name, state in self.states.items()
         }
         return {**has, "node3": NotFound("module db", "there is no such module", "")}
 
 
 def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> None:
-    cluster = ClusterOfThree(tmp_path)
+    cluster = ClusterOfThree()
     told: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
     file = tmp_path / "drills.json"
 
     def made() -> DrillDesk:
-        return DrillDesk(cluster, cluster.events, lambda kind, _, data=None: told.put_nowait((kind, data)), file)  # type: ignore[arg-type]
+        return DrillDesk(cluster, lambda kind, _, data=None: told.put_nowait((kind, data)), file)  # type: ignore[arg-type]
 
     desk = made()
     app = api.build(FakeFarmd(tmp_path / "farmd"), desk.endpoints)
@@ -71,10 +69,36 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
 
         (last,) = (await made().show()).data
         assert (last["module"], last["good"]) == ("db", True), "farmd knows it after a restart"
-        assert f"{PAUSE_MS} ms" in last["text"]
+        assert last["text"].endswith(f"clients waited {PAUSE_MS} ms and {PAUSE_MS} ms for an answer at 192.0.2.1:5432")
 
         cluster.states["node2"] = "WAIT"
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # Nobody could take over.
 
     asyncio.run(asyncio.wait_for(story(), 30))
     assert cluster.swapped == ["node1", "node2"]
+
+
+@pytest.mark.parametrize(
+    ("of_client", "of_module", "said"),
+    [
+        ("nothing listens", "", "it does not answer node1: nothing listens"),
+        ("", "stopped for good", "on node2 it stopped for good"),
+    ],
+)
+def test_a_drill_fails_and_says_why(tmp_path: Path, of_client: str, of_module: str, said: str) -> None:
+    cluster = ClusterOfThree()
+    cluster.timed["trouble"], cluster.troubles["node2"] = of_client, of_module
+    told: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
+    desk = DrillDesk(cluster, lambda kind, text, _=None: told.put_nowait((kind, text)), tmp_path / "drills.json")  # type: ignore[arg-type]
+
+    async def story() -> tuple[str, str]:
+        await send(api.build(FakeFarmd(tmp_path / "farmd"), desk.endpoints), "POST", "/v1/drills/db", {})
+        runs = asyncio.create_task(desk.run())
+        try:
+            return await told.get()
+        finally:
+            runs.cancel()
+
+    kind, text = asyncio.run(asyncio.wait_for(story(), 30))
+    assert kind == "module.drill_failed"
+    assert said in text
