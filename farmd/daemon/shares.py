@@ -80,6 +80,7 @@ class ModuleShares:
         self._taking: set[int] = set()
         """Groups whose clients a task asks for now."""
         self._wishes: dict[str, _Wish] = {}
+        self._begun: set[str] = set()
         self._news = asyncio.Event()
         self._path = config.state_dir / "lowered.json"
         self._lowered: dict[str, Lowered] = {}
@@ -89,11 +90,14 @@ class ModuleShares:
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
         """This node shall have clients of `module`, or none."""
         if module.name in self._groups:
-            if module.name in self._wishes:  # Else farmd has just begun, and no clients have moved.
+            if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 self._tell(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
             since_s = asyncio.get_running_loop().time() if module.name in self._wishes and serves else None
             self._wishes[module.name] = _Wish(module, serves, reason, since_s, is_ordered)
             self._news.set()
+        elif serves and module.name in self._begun:  # It has no clients, but the story of its failure needs an end.
+            self._tell(module.name, "module.share", "is well", cause=reason, serves=True)
+        self._begun.add(module.name)
 
     async def run(self) -> None:
         """Bring the engine to what is wanted, and look again each second: another engine may have taken its place."""

@@ -329,7 +329,7 @@ class ModuleKeeper:
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic())
         if self.machine.busy is None and not failure:
-            self._outside.tell("module.state", f"is {self.state}")
+            self._outside.tell("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
 
     def _settle(self) -> None:

@@ -46,9 +46,12 @@ MIRROR_ENDS = ("mirror.stepped-down", "mirror.disk-failed", "mirror.process.lost
 _AWAITED = {
     "service.lost": "service.back",
     "service.silent": "service.heard",
+    TAKEOVER: "module.state",
     **dict.fromkeys(("module.restart", "module.stopstart", "module.wait", "module.swap_requested"), "module.state"),
 }
 """What has to follow before a story can be over, if it is about a service without a module, or about a module."""
+_IN_VAIN = (TAKEOVER, "module.refused")
+"""In a story of the first kind nothing has to follow the second."""
 LEAVES = ("member.drained", "member.left")
 """A node gives its clients away in order."""
 _OF_VIEWS = ("view.started", "failover.done", "clients.answered", "member.failed", "share.given", "share.taken")
@@ -111,7 +114,7 @@ class StoryBook:
         for draft in self._open:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):
                 draft.last_ms = max(draft.last_ms, moment.at_ms)
-                is_met = draft.awaits and moment.kind.startswith(draft.awaits)
+                is_met = moment.kind.startswith(draft.awaits) or (draft.kind, moment.kind) == _IN_VAIN
                 draft.awaits = _awaited(draft, moment) or ("" if is_met else draft.awaits)
                 draft.ordered = draft.ordered and not (moment.kind in TROUBLES and moment.kind.startswith("module."))
         if moment.kind not in TROUBLES and not ordered and not leaves:
@@ -165,4 +168,6 @@ def _awaited(draft: Draft, moment: Moment) -> str:
         return ""
     if moment.kind == "module.share" and not moment.data["serves"]:
         return draft.awaits or "module."  # After a bad look it is well again, or restarted some seconds later.
+    if moment.kind == "module.state" and moment.data.get("runs"):
+        return "module."  # Its checks may take long until they say that it is well.
     return _AWAITED.get(moment.kind, "")

@@ -187,3 +187,12 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
 
     assert asyncio.run(work()) == [ME] * takes
+
+
+def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) -> None:
+    """Else the story of its restart would say for ever that it is not."""
+    told: list[object] = []
+    shares = ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *said, **_: told.append(said), lambda *_: None)
+    for serves in (True, False, True):  # At first farmd finds it running.
+        shares.want(replace(DATABASE, name="guest"), serves, "", is_ordered=False)
+    assert told == [("guest", "module.share", "is well")]

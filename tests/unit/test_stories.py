@@ -341,6 +341,19 @@ def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
     assert told.cause == "node1 gave it up: the disk is full"
 
 
+def test_the_story_of_a_takeover_waits_for_a_slow_start_and_a_slow_check() -> None:
+    taken = [
+        event(12, 1030, "module.takes_over", module="shopdb", cause="nobody serves it"),
+        event(13, 15_000, "module.state", module="shopdb", runs=True),
+        event(14, 30_000, "module.share", module="shopdb", serves=True),
+    ]
+    refused = event(13, 1100, "module.refused", module="shopdb")
+    for events, is_over in ((taken[:1], False), (taken[:2], False), (taken, True), ([taken[0], refused], True)):
+        book, moments = hear("node2", events)
+        list(book.due(moments[-1].at_ms + QUIET_MS))
+        assert (not book.drafts) is is_over
+
+
 def test_clients_wait_also_while_a_node_hesitates_to_take_over() -> None:
     taken = [
         event(12, 11_030, "module.takes_over", module="shopdb", cause="node1 is gone"),
