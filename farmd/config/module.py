@@ -231,6 +231,15 @@ class ModuleConfig:
         return tuple(dict.fromkeys((*self.services, *watched)))
 
     @property
+    def own_units(self) -> tuple[str, ...]:
+        """Those that farmd may kill: its services, and what a package of SafeKit gives its scripts to start and stop.
+
+        A unit that a check only watches may be there for others, too.
+        """
+        named = "" if self.strict_scripts else self.environment.get("SERVICES", "")
+        return (*self.services, *named.replace(",", " ").split())
+
+    @property
     def has_group(self) -> bool:
         """Whether nodes agree on who has it: on who serves its clients, or on where a job runs that must run once."""
         return bool(self.rules) or self.mode is ModuleMode.LIGHT

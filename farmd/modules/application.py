@@ -62,7 +62,7 @@ class ApplicationRunner:
         """End whatever runs: scripts, what they started, and the services. For `forcestop`."""
         with suppress(FarmError):
             await self._scripts.group.kill()
-        await asyncio.gather(*(systemd.kill(unit) for unit in self._config.services), return_exceptions=True)
+        await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 
     async def prepare(self) -> None:
         """Give the services their settings. Raises FarmError."""

@@ -242,6 +242,16 @@ def test_the_other_server_has_all_of_them_when_the_first_loses_its_power(lab: La
         wait_listed(lab, "node2", name, "PRIM  ")
 
 
+def test_a_server_that_was_cut_off_ends_its_databases_and_follows_again(lab: Lab) -> None:
+    """A MariaDB that has lost its files may never end when a script asks it to."""
+    lab.link_down("node2", 0)
+    for one in DATABASES:
+        wait_answer(lab, one)
+    lab.link_up("node2", 0)
+    for one in DATABASES:
+        wait_listed(lab, "node2", one.name, "SECOND  Ready")
+
+
 def wait_answer(lab: Lab, one: Database) -> None:
     """Until a client is told what was written at first."""
 

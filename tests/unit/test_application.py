@@ -182,3 +182,15 @@ def test_an_application_ends_also_without_farmd(tmp_path: Path, monkeypatch: pyt
         *("stop --no-block -- nginx", "stop --no-block -- cache", f"{tmp_path}/web/bin it's ALONE STOP stop")
     ]
     assert (group.path / "cgroup.kill").read_text() == "1\n"
+
+
+@pytest.mark.parametrize(("is_package", "killed"), [(True, ["mariadb", "app"]), (False, [])])
+def test_services_of_a_package_are_killed_when_their_files_are_gone(
+    units: list[tuple[str, object]], *, is_package: bool, killed: list[str]
+) -> None:
+    """Its scripts would ask them to end, and wait for ever. What it only watches is left alone."""
+    watched = tuple(replace(check, family="proc") for check in service_checks(["docker"]))
+    named = {"SERVICES": "mariadb, app"}
+    config = ModuleConfig("db", Path(), checks=watched, environment=named, strict_scripts=not is_package)
+    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None).abandon())
+    assert units == [(unit, "killed") for unit in killed]
