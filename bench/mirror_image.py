@@ -26,7 +26,8 @@ from pathlib import Path
 from bench.mirror_places import disk
 from bench.report import publish, table
 from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.image import FILE, Image, make
+from farmd.mirror.datapath.image import FILE, Image
+from farmd.mirror.datapath.packing import pack
 from tests.mirror.pair import Pair
 from tests.mirror.trees import differences
 
@@ -59,13 +60,13 @@ def place(case: str, disks: tuple[Path, Path]) -> Iterator[Path]:
     if case == "image alone":
         with tempfile.TemporaryDirectory(dir=disks[0]) as folder:
             (Path(folder) / "mount").mkdir()
-            make(Path(folder) / "mount", IMAGE_BYTES)
+            pack(Path(folder) / "mount", IMAGE_BYTES, Path(folder))
             with mounted(Path(folder)) as directory:
                 yield directory
         return
     pair = Pair(disks[0], disks[1], ack="strict")
     if case == "image mode":
-        make(pair.backing, IMAGE_BYTES)
+        pack(pair.backing, IMAGE_BYTES, pair.base)
         subprocess.run(["cp", "--sparse=always", "-p", pair.backing / FILE, pair.copy / FILE], check=True)
         shutil.copystat(pair.backing, pair.copy)
     with pair:

@@ -250,9 +250,9 @@ class Client:
         """The state of one mirror."""
         return self._call("GET", f"/v1/mirrors/{quote(name, safe='')}", "MirrorStatus")
 
-    def create_mirror(self, mirror: str, *, is_first: bool) -> Answer[dict[str, Any]]:
-        """Write down this server's part of a new mirror, as `mirror.toml` has it; `is_first`: of the two servers."""
-        return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror, "is_first": is_first})
+    def create_mirror(self, mirror: str) -> Answer[dict[str, Any]]:
+        """Write down this server's part of a new mirror, as `mirror.toml` has it."""
+        return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
 
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
         """Give a mirror an order."""

@@ -189,5 +189,7 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
 // resumes at once.
 void receiver_hold(uint32_t ms);
+// Puts the numbers of at most `room` zones that streams have written into `zones`, and forgets them. Returns how many.
+uint32_t receiver_written(uint32_t *zones, uint32_t room);
 
 #endif

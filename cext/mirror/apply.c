@@ -283,6 +283,10 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 	if (error)
 		return error;
 	error = steps[frame->op].run(&job);
+	if (frame->op == WIRE_WRITE)
+		note_written(frame->offset, frame->size);
+	else if (frame->op == WIRE_ALLOCATE || frame->op == WIRE_COPY)
+		note_written(frame->offset, frame->length);
 	fid_put(job.on, job.fd);
 	return error;
 }

@@ -1,12 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
 // primary's changes wait meanwhile; say_alive() tells the primary that this process lives.
+//
+// An image is too large to be read in that moment. So the receiver also notes which zones it has written. The note
+// does not name the file: a zone too many only costs the trial a little time.
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include "../steady.h"
 #include "receiver.h"
 
+#define WRITTEN_ZONE  (1u << 16) // bytes
+#define WRITTEN_ZONES (1u << 24) // beyond 1 TiB the numbers begin again
+
+static _Atomic uint64_t written[WRITTEN_ZONES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
 static _Atomic uint64_t held_until_ns;			     // 0: it is not held
 
@@ -38,4 +45,25 @@ void receiver_hold(uint32_t ms)
 		pthread_mutex_lock(&applying);
 		pthread_mutex_unlock(&applying);
 	}
+}
+
+void note_written(uint64_t offset, uint64_t length)
+{
+	uint64_t first = offset / WRITTEN_ZONE, last = (offset + length - 1) / WRITTEN_ZONE;
+
+	for (uint64_t zone = first; length && zone <= last && zone - first < WRITTEN_ZONES; zone++)
+		atomic_fetch_or(&written[zone % WRITTEN_ZONES / 64], 1ull << zone % 64);
+}
+
+uint32_t receiver_written(uint32_t *zones, uint32_t room)
+{
+	uint32_t count = 0;
+
+	for (uint32_t word = 0; word < WRITTEN_ZONES / 64 && count < room; word++) {
+		for (uint64_t bits = atomic_load(&written[word]); bits && count < room; bits &= bits - 1) {
+			atomic_fetch_and(&written[word], ~(bits & -bits));
+			zones[count++] = word * 64 + (uint32_t)__builtin_ctzll(bits);
+		}
+	}
+	return count;
 }

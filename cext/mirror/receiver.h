@@ -105,6 +105,8 @@ bool receiver_take_in(struct receiver *receiver);
 // hold.c: a thread may change the copy only between these two calls.
 void apply_begin(void);
 void apply_end(void);
+// To be called after a file's contents have changed.
+void note_written(uint64_t offset, uint64_t length);
 
 // threads.c
 int threads_start(struct receiver *receiver);

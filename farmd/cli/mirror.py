@@ -99,8 +99,8 @@ def create(
 ) -> None:
     """Write this node's settings for a new mirror. Nothing starts yet.
 
-    Give both nodes the same --exclude and --image. With --image the directory must be empty. The first node makes the
-    image in it; the second receives it by replication. The primary mounts the image over the directory.
+    Give both nodes the same --exclude and --image. With --image the first promotion moves the files of the first
+    directory into an image; the other node receives it by replication. The primary mounts the image over the directory.
 
     Several directories, on any file systems, are one mirror: one order of writes, one state, one promotion. Each has a
     name, which must be the same on both nodes. Without NAME= it is the last part of the path. The paths may differ.
@@ -118,7 +118,7 @@ def create(
         ack=ack,
         keys=str(keys.resolve()) if keys else None,
     )
-    answer = _client(session).create_mirror(as_text(check(config)), is_first=identity is None)
+    answer = _client(session).create_mirror(as_text(check(config)))
     session.show(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
 
 

@@ -13,14 +13,14 @@ from farmd.config.mirrorfile import Directory, named
 
 def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
     """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
-    found = []
+    found: list[Directory] = []
     for word in words:
         told, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
         path = Path(rest)
         if not path.is_dir():
             raise NotFound(rest, "there is no such directory", "Make it, then try again")
         own = btrfs.is_mount_point(path.resolve())
-        found.append(Directory(str(path.resolve()), told, image_bytes=image_bytes, own_mount=own))
+        found.append(Directory(str(path.resolve()), told, image_bytes=0 if found else image_bytes, own_mount=own))
     directories = named(tuple(found))
     _see_that_they_differ(directories)
     return tuple(replace(each, exclude=_patterns_of(each.name, exclude, directories)) for each in directories)

@@ -96,7 +96,7 @@ class MirrorConfig:
         """The settings that must be equal on both nodes. Otherwise one node would delete files that the other keeps."""
         alike: dict[str, Any] = {"exclude": sorted(self.exclude) if self.several else list(self.exclude)}
         names = {"directories": sorted(each.name for each in self.directories)} if self.several else {}
-        return alike | {"image": self.image_bytes > 0} | names
+        return alike | {"image": self.image_bytes > 0 and (self.directories[0].name or True)} | names
 
     @property
     def identity(self) -> dict[str, Any]:
@@ -135,7 +135,7 @@ class MirrorConfig:
 
     @property
     def image_bytes(self) -> int:
-        """Image mode: size of the image in bytes. 0: file mode."""
+        """Image mode: size in bytes of the image, which is the first directory. 0: file mode."""
         return self.directories[0].image_bytes
 
     @property
@@ -226,9 +226,9 @@ def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, .
         if each.image_bytes and each.image_bytes < MIN_IMAGE_BYTES:
             cause = f"an image has at least {MIN_IMAGE_BYTES >> 20} MiB"
             yield (*place, "image_bytes"), BadRequest(f"image of {each.image_bytes} bytes", cause, _CORRECT)
-        if each.image_bytes and config.several:
-            cause = "an image is the only directory of its mirror"
-            yield (*place, "image_bytes"), BadRequest("image", cause, "Make directories in the image, or leave it out")
+        if each.image_bytes and number:
+            cause = "only the first directory of a mirror can be an image"
+            yield (*place, "image_bytes"), BadRequest("image", cause, "Name this one first")
         for before in config.directories[:number]:
             if (fault := _pair_fault(before, each)) is not None:
                 yield (*place, fault[0]), BadRequest(*fault[1:])

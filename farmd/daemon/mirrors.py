@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any, cast
 
@@ -30,7 +31,6 @@ from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.directories import lock
-from farmd.mirror.datapath.image import make as make_image
 from farmd.mirror.datapath.removal import delete
 from farmd.model.answers import ProblemData
 
@@ -113,7 +113,7 @@ class Mirrors(Part):
     async def have(self, config: MirrorConfig) -> None:
         """Make this mirror if it is not here yet; it does not run then."""
         if not (self._folder / config.name / FILE).exists():
-            await asyncio.to_thread(self._make, await _found_here(config), False)
+            await asyncio.to_thread(self._make, await _found_here(config))
 
     async def keep(self, config: MirrorConfig) -> None:
         """Run a mirror that is here from now on."""
@@ -150,14 +150,14 @@ class Mirrors(Part):
         return {"mirrors": list((await self.show()).data)}
 
     async def _create(self, request: Request) -> Mapping[str, Any]:
-        body = await Body.read(request, {"mirror", "is_first"})
+        body = await Body.read(request, {"mirror"})
         config = parse(body.value("mirror", str), Path("the new mirror"))
-        await asyncio.to_thread(self._make, config, body.value("is_first", bool, default=False))
+        await asyncio.to_thread(self._make, config)
         self._tell("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)
 
-    def _make(self, config: MirrorConfig, is_first: bool) -> None:
-        """Everything is checked before anything is written; the first of both nodes makes the image, if any."""
+    def _make(self, config: MirrorConfig) -> None:
+        """Everything is checked before anything is written."""
         folder = self._folder / config.name
         if config.keys:
             Keys(Path(config.keys)).check(config.node)
@@ -167,8 +167,6 @@ class Mirrors(Part):
             raise refused
         if folder.exists():
             delete(folder)  # what a removal left when the power failed: the new mirror must not read it
-        if config.image_bytes and is_first:
-            make_image(Path(config.directory), config.image_bytes)
         save(folder, config)
 
     async def _status(self, request: Request) -> Mapping[str, Any]:
@@ -228,8 +226,13 @@ class Mirrors(Part):
         os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while it runs
         unit = f"farm-mirror-removal@{name}.service"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),))
-        await self._launcher.start(program)
-        for _ in range(round(_STOP_S / _LOOK_S)):
+        try:
+            await self._launcher.start(program)
+        except FarmError:
+            if await self._launcher.last_words(program) is not None:  # Else it only takes longer than `start` waits.
+                raise
+        # An image gives its files back. That takes as long as they need.
+        for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
             if (said := await self._launcher.last_words(program)) is not None:
                 break
             await asyncio.sleep(_LOOK_S)

@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.datapath.image import Image, make
+from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import layers
+from farmd.mirror.datapath.packing import pack
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.trees import differences
 
@@ -187,7 +188,7 @@ def test_an_image_is_never_mounted_twice(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     directory.mkdir()
     image = Image(directory, tmp_path)
-    make(image.point, 32 * MB)
+    pack(image.point, 32 * MB, tmp_path)
     try:
         with ThreadPoolExecutor(4) as threads:
             assert sorted(threads.map(lambda _: image.mount(), range(4))) == [False, False, False, True]
@@ -221,6 +222,25 @@ def test_an_image_through_failover_failback_and_swap() -> None:
             node.ctl("stop")
         assert differences(one.data, two.data, times=False) == []
         subprocess.run(["e2fsck", "-fn", str(one.data / IMAGE)], check=True, capture_output=True)
+
+
+def test_files_go_into_an_image_beside_another_directory_and_come_back() -> None:
+    with TwoNodes("mip", "--image", "32M", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        (one.data / "old").write_text("of before")
+        (two.data / "other").write_text("does not count")
+        begin(nodes)
+        assert os.listdir(two.data) == [IMAGE]
+        (one.wal / "plain").write_text("file mode")
+        (one.data / "new").write_text("never synced")
+        with (one.data / "old").open():
+            one.ctl("swap", "--force")
+        two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
+        for node in (one, two):
+            node.ctl("stop")
+            node.ctl("remove")
+            found = {path.name: path.read_text() for place in node.places.values() for path in place.iterdir()}
+            assert found == {"old": "of before", "new": "never synced", "plain": "file mode"}
 
 
 def test_a_forced_demotion_ends_who_is_in_an_image() -> None:

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import filecmp
 import json
 import os
 import re
@@ -12,17 +14,26 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import count, takewhile
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from farmd.base.errors import Refused
+from farmd.base.handles import scoped
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.mirror.datapath.image import FILE
+from farmd.mirror.node import trial
+from farmd.mirror.node.clone import ImageClone
 from farmd.modules.catalogue import trial_script
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
+from tests.mirror.power import Disk
 from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
+from tests.mirror.test_sharing import Xfs
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -113,7 +124,75 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         assert (told["good"], told["said"]) == (False, "it was cut off")
 
         # A primary is not tried.
-        assert "follow" in result(nodes.one, want(nodes.one, LOOK))["said"]
+        assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]
+
+
+@pytest.mark.parametrize("disk", [Disk, Xfs])
+def test_a_clone_of_an_image_has_all_that_was_synced_until_one_moment(disk: type[Disk]) -> None:
+    """Somebody writes each number to the next of 64 places in a file. A clone of two times has a gap in its numbers."""
+    places, apart, ended = 64, 1 << 18, threading.Event()
+    look = f"""#!/bin/sh
+echo $(for n in $(seq 0 {places - 1}); do dd if=ring bs=10 count=1 skip=$((n * {apart}))B status=none; done | sort |
+    sed -n '1p;$p')
+echo mine >ring; sync ring
+"""
+
+    def write(fd: int, numbers: Iterable[int]) -> None:
+        for number in takewhile(lambda _: not ended.is_set(), numbers):
+            os.pwrite(fd, b"%09d\n" % number, number % places * apart)
+            os.fdatasync(fd)
+
+    with TwoNodes("mti", "--image", "128M", disks={2: "512M"}, disk=disk) as nodes:
+        begin(nodes)
+        (nodes.one.data / "ring").write_bytes(os.urandom(places * apart))
+        with scoped(os.open(nodes.one.data / "ring", os.O_RDWR)) as fd, ThreadPoolExecutor(1) as writer:
+            write(fd, range(places))
+            writing = writer.submit(write, fd, count(places))
+            try:
+                for _ in range(3):
+                    before = int(os.pread(fd, 10, 0)) - 1
+                    told = result(nodes.two, want(nodes.two, look))
+                    assert told["good"], told
+                    oldest, newest = map(int, told["said"].split())
+                    assert (newest - oldest, newest >= before) == (places - 1, True)
+            finally:
+                ended.set()
+            writing.result()
+        assert nodes.one.ctl("verify")["equal"], "what the trial wrote is not in the copy"
+        assert f"{nodes.two.home}/.data" not in subprocess.check_output(["losetup"], text=True)
+
+
+def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_trial() -> None:
+    def clone(name: str, *, then: Callable[[], object]) -> Path:
+        class Overtaken(ImageClone):
+            def follow(self) -> None:
+                is_first = not (self.place / FILE).exists()
+                super().follow()
+                if is_first:
+                    then()
+
+        asyncio.run(trial._stand_still(two.state / "m", [Overtaken(two.data, two.home / name)]))
+        return two.home / name / FILE
+
+    def change() -> None:
+        script = "rm gone; head -c 3M /dev/urandom >new; sync -f .; fstrim .; fsfreeze -f ."
+        subprocess.run(["sh", "-ec", script], cwd=one.data, check=True)
+
+    def resync() -> None:
+        before = one.status()["last_resync"]
+        one.api().order_mirror("m", "resync", {})
+        one.wait("compared", lambda status: status["last_resync"] != before and status["in_sync"])
+
+    with TwoNodes("mtz", "--image", "32M", disks={2: "128M"}) as nodes:
+        one, two = nodes.nodes
+        (one.data / "gone").write_bytes(os.urandom(5 << 20))
+        begin(nodes)
+        try:
+            assert filecmp.cmp(clone("changed", then=change), two.data / FILE, shallow=False)
+        finally:
+            subprocess.run(["fsfreeze", "-u", one.data], check=False)
+        with pytest.raises(Refused, match="a resync has changed it"):
+            clone("compared", then=resync)
 
 
 def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:

@@ -151,13 +151,6 @@ def test_a_directory_of_another_mirror_is_refused(tmp_path: Path, capsys: pytest
     assert not (tmp_path / "mirrors/other").exists()
 
 
-def test_an_image_wants_an_empty_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (tmp_path / "data").mkdir()
-    (tmp_path / "data/file").touch()
-    code, _, error = _farmctl(capsys, *_create(tmp_path, "--image", "32M"))
-    assert (code, "would hide" in error) == (8, True)
-
-
 def test_a_mirror_that_does_not_run_is_shown_and_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     _farmctl(capsys, *_create(tmp_path))
     code, out, _ = _farmctl(capsys, "mirror", "status")

@@ -25,7 +25,7 @@ from tests.unit.fakefarmd import FakeFarmd
 from tests.unit.test_console import AloneNodes, send
 
 WORDS = ["force", "reason", "weight", "group", "name", "password", "role", "token", "text", "after", "limit", "client"]
-WORDS += ["vip", "vport", "port", "packet", "id", "protocol", "within_seconds", "mirror", "is_first", "wait"]
+WORDS += ["vip", "vport", "port", "packet", "id", "protocol", "within_seconds", "mirror", "wait"]
 VALUES = some.one_of(
     some.none(), some.booleans(), some.integers(), some.floats(), some.text(max_size=20), some.just("192.0.2.1")
 )

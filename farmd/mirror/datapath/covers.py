@@ -146,7 +146,11 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
 
     A person who finds the directory empty may mount its disk again, above the cover. That uncovers it, too.
     """
-    found = [path for path in config.paths if not _hides(layers(path), is_image=config.image_bytes > 0)]
+    found = [
+        Path(each.path)
+        for each in config.directories
+        if not _hides(layers(Path(each.path)), is_image=each.image_bytes > 0)
+    ]
     for path in found:
         with _explained(path):
             _hide(folder, path, _notice(config, folder))

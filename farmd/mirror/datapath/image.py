@@ -14,12 +14,11 @@ import contextlib
 import fcntl
 import os
 import struct
-import subprocess
 import threading
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import BadRequest, FarmError, KernelError, Refused
+from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top
@@ -34,44 +33,15 @@ _FS_IOC_SHUTDOWN, _NO_LOG_FLUSH = 0x8004587D, 2
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
 _TRIES = 20
-
-
-def make(directory: Path, size_bytes: int) -> None:
-    """Make a sparse image with an empty ext4 in `directory`, if there is no image yet. Raises FarmError."""
-    path = directory / FILE
-    others = {each.name for each in directory.iterdir()} - {FILE, "lost+found"}
-    if others:
-        step = "Choose an empty directory; copy the files into the mirror after its promotion"
-        raise Refused(str(directory), f"it holds {sorted(others)[0]}, which the image would hide", step)
-    if path.exists():
-        return
-    new = path.with_suffix(".new")
-    try:
-        with new.open("xb") as file:
-            file.truncate(size_bytes)
-        # Lazy initialisation would write zeros later, and all would go to the peer. A sparse file already reads as
-        # zeros.
-        extended = "lazy_itable_init=0,lazy_journal_init=0"
-        command = ["mkfs.ext4", "-q", "-F", "-b", str(BLOCK_BYTES), "-E", extended, str(new)]
-        subprocess.run(command, check=True, capture_output=True, text=True)
-        new.rename(path)
-    except FileNotFoundError as error:
-        raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs") from error
-    except subprocess.CalledProcessError as error:
-        raise KernelError(str(path), f"mkfs.ext4 failed ({error.stderr.strip()})", "Mend what it says") from error
-    except OSError as error:
-        raise BadRequest(
-            str(path), f"it cannot be made ({error.strerror})", "Free space, or a smaller image"
-        ) from error
-    finally:
-        new.unlink(missing_ok=True)
+_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 class Image:
     """The image of one mirror: its loop device and its mount. Every method may block."""
 
-    def __init__(self, directory: Path, folder: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
+        """`name`: that of the directory, if its mirror has several."""
+        self._directory, self._file = directory, Path(name, FILE)
         self.point = folder / POINT
         """Where the mirror's own file system is mounted."""
         self.point.mkdir(mode=0o700, exist_ok=True)
@@ -87,19 +57,21 @@ class Image:
             if self.is_mounted():
                 return False
             with scoped(self._attach()) as device:  # the mount keeps the device; without a mount it vanishes now
-                _mount(device, self._directory)
+                mount_device(os.readlink(f"/proc/self/fd/{device}"), self._directory)
             return True
 
     def unmount(self) -> None:
         """Write everything and unmount the ext4. Raises KernelError while programs use it."""
         while self.is_mounted():
+            # If a program stays in the directory, `drop` follows. What others wrote must be on the disk by then.
+            with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
+                libc.call("syncfs", fd)
             _umount(self._directory, 0)
 
     def drop(self) -> None:
         """Take the ext4 away at once. Open files answer errors from now on, and nothing more is written."""
         while self.is_mounted():
-            flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-            with contextlib.suppress(OSError), scoped(os.open(self._directory, flags)) as fd:
+            with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
                 fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
             _umount(self._directory, _DETACH)
 
@@ -113,20 +85,25 @@ class Image:
         except OSError:
             return False
         # The kernel shortens the path once the mirror's own mount is gone.
-        return behind in (str(self.point / FILE), f"/{FILE}")
+        return behind in (str(self.point / self._file), f"/{self._file}")
 
     def _attach(self) -> int:
-        """Open a loop device on the image. The device vanishes when its last user closes it."""
+        """Open a loop device on the image."""
         try:
-            file = os.open(self.point / FILE, os.O_RDWR | os.O_DIRECT | os.O_CLOEXEC)
+            file = os.open(self.point / self._file, os.O_RDWR | os.O_DIRECT | os.O_CLOEXEC)
         except FileNotFoundError as error:
             step = "Put it back, or create the mirror anew with --image"
             raise KernelError(f"{self._directory}/{FILE}", "the image is not there", step) from error
-        with scoped(file):
-            return _loop(file)
+        try:
+            with scoped(file):
+                return loop_on(file)
+        except OSError as error:
+            cause = f"{error.filename} cannot be opened ({error.strerror})"
+            raise KernelError("the image's loop device", cause, "Run `modprobe loop`") from error
 
 
-def _loop(file: int) -> int:
+def loop_on(file: int) -> int:
+    """Open a loop device on `file`. It vanishes when its last user closes it. Raises KernelError, OSError."""
     with open("/dev/loop-control", "rb", buffering=0) as control:
         for _ in range(_TRIES):
             number = fcntl.ioctl(control, _LOOP_CTL_GET_FREE)
@@ -141,10 +118,10 @@ def _loop(file: int) -> int:
     raise KernelError("the image's loop device", f"it cannot be set up ({last.strerror})", "See `losetup -a`") from last
 
 
-def _mount(device: int, directory: Path) -> None:
-    path = os.readlink(f"/proc/self/fd/{device}").encode()
+def mount_device(device: str, directory: Path) -> None:
+    """Mount the ext4 of an image's loop device; it replays its journal. Raises KernelError."""
     try:
-        libc.call("mount", path, os.fsencode(directory), b"ext4", _NOATIME, OPTIONS.encode())
+        libc.call("mount", device.encode(), os.fsencode(directory), b"ext4", _NOATIME, OPTIONS.encode())
     except OSError as error:
         cause = f"the file system in it cannot be mounted ({error.strerror})"
         step = "See the kernel's log; `e2fsck -f` on the image tells more"

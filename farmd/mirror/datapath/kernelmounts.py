@@ -30,7 +30,7 @@ _NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR = 0x20000, -100, 1, 4
 
 
 class BindMounts:
-    """The bind mounts of one tree. In image mode there are none, and the methods do nothing."""
+    """The bind mounts of one tree. A directory in image mode has none."""
 
     def __init__(self, mount_point: Path, places: tuple[tuple[str, Path], ...]) -> None:
         self._sources = {path: mount_point / name for name, path in places}

@@ -7,6 +7,10 @@ import os
 from functools import lru_cache
 from typing import Any
 
+ZONE_BYTES, ZONES = 1 << 16, 1 << 24
+"""As in `cext/mirror/hold.c`. In a larger file, zones that are `ZONES` apart have the same number."""
+MOST_ZONES = 8192
+
 
 def library() -> tuple[Any, Any]:
     """`ffi` and `lib` of cffi for `cext/mirror`. The library is loaded at the first call."""
@@ -52,3 +56,13 @@ def punch(fd: int, offset: int, length: int) -> None:
 def hold_received(ms: int) -> None:
     """Pause every stream that this process receives, for `ms` milliseconds from now; 0: resume at once."""
     library()[1].receiver_hold(ms)
+
+
+def written_zones() -> list[int]:
+    """The zones of any file that streams have written in this process since the last call.
+
+    If these are `MOST_ZONES`, the next call has more.
+    """
+    ffi, lib = library()
+    room = ffi.new("uint32_t[]", MOST_ZONES)
+    return list(room[0 : lib.receiver_written(room, MOST_ZONES)])

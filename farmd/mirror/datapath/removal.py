@@ -2,7 +2,8 @@
 """`python -m farmd.mirror.datapath.removal FOLDER` forgets this node's part of a stopped mirror.
 
 FOLDER, which holds the node's settings and records, is deleted. The replicated directories keep their files and are
-ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount.
+ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. An image
+gives its files back (`packing`).
 
 After a node was killed, a directory's files can still be reached through a mount below FOLDER. Deleting FOLDER then
 would delete those files, too.
@@ -17,11 +18,12 @@ from pathlib import Path
 from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused
 from farmd.base.handles import scoped
-from farmd.config.mirrorfile import FILE, load
-from farmd.mirror.datapath.covers import uncover
+from farmd.config.mirrorfile import FILE, MirrorConfig, load
+from farmd.mirror.datapath.covers import backing, open_copies, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import mounted_in
+from farmd.mirror.datapath.packing import unpack
 
 
 def remove(folder: Path) -> None:
@@ -29,10 +31,21 @@ def remove(folder: Path) -> None:
     config = load(folder)
     with scoped(lock(folder / "lock")):
         if config.image_bytes:
-            Image(Path(config.directory), folder).drop()
+            Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
+        if config.image_bytes and (folder / "record").exists():  # Else the node has never touched the directory.
+            _give_back(config, folder)
         uncover(config, folder)
         delete(folder)
+
+
+def _give_back(config: MirrorConfig, folder: Path) -> None:
+    """Unpack the image below its cover. If that fails the image stays: a damaged copy must be removable, too."""
+    try:
+        open_copies(config, folder)
+        unpack(backing(folder, config.directories[0]), folder)
+    except (FarmError, OSError) as error:
+        sys.stderr.write(f"{config.directory} keeps its image: {error}\n")
 
 
 def delete(folder: Path) -> None:

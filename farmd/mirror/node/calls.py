@@ -8,11 +8,13 @@ import contextlib
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError, Refused
+from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut
 from farmd.base.line import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
+from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.kernelmounts import users
+from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.disk import refuse_read_only
 from farmd.mirror.node.primary import DRAIN_S, FORCED_DRAIN_S
 from farmd.mirror.node.shell import Shell
@@ -21,6 +23,8 @@ from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote,
 from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
+_PACK_S = 20.0
+"""An order waits for so long while files move into the image."""
 
 
 class NodeCalls:
@@ -29,12 +33,13 @@ class NodeCalls:
     def __init__(self, shell: Shell) -> None:
         self._shell = shell
         self._tasks = Tasks()
+        self._packing: asyncio.Task[None] | None = None
         shell.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
 
     async def answer(self, what: str, arguments: Message) -> Message:
         """Answer `status` or `is-replaced`, carry out an `order` (`verb`, `body`), or `hold` a secondary's copy (`ms`).
 
-        Raises FarmError.
+        `written` tells where the stream has changed a secondary's files. Raises FarmError.
         """
         if what == "status":
             return {"data": await node_status(self._shell)}
@@ -45,6 +50,8 @@ class NodeCalls:
         if what == "hold":
             await self._shell.secondary.hold(int(arguments["ms"]))
             return {}
+        if what == "written":
+            return {"data": await self._shell.secondary.written()}
         raise FarmError("the mirror's node", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
@@ -104,10 +111,26 @@ class NodeCalls:
         if not shell.primary.is_mounted:
             await asyncio.to_thread(refuse_read_only, shell.config, shell.folder)
         await self._wait_for_a_primary()
+        is_first = shell.core.record.is_blank and order.accept is not Accept.NOTHING and not shell.secondary.receiving
+        if shell.config.image_bytes and is_first:
+            await self._pack()
         order = replace(order, has_whole_state=shell.can_go_back)
         if order.accept is Accept.STALE and order.has_whole_state:
             await shell.restore_snapshot()
         return order
+
+    async def _pack(self) -> None:
+        """Move this node's files into the image. Raises FarmError; after TimedOut the work goes on."""
+        config, folder = self._shell.config, self._shell.folder
+        if self._packing is None:
+            bare = backing(folder, config.directories[0])
+            self._packing = asyncio.create_task(asyncio.to_thread(pack, bare, config.image_bytes, folder))
+        packing = self._packing
+        await asyncio.wait({packing}, timeout=_PACK_S)
+        if not packing.done():
+            raise TimedOut("promote", "the files are still being copied into the image", "Give the order again")
+        self._packing = None
+        packing.result()
 
     async def _wait_for_a_primary(self) -> None:
         """If the peer was primary when it last spoke, wait until it speaks again or is lost.

@@ -7,17 +7,22 @@ The last round has to run while nothing changes. Then the clone is what the dire
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
 import stat
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from farmd.base import btrfs
+from farmd.base.durable import write_all
 from farmd.base.errors import Refused
+from farmd.base.handles import scoped
+from farmd.mirror.datapath.image import FILE
+from farmd.mirror.datapath.native import ZONE_BYTES, ZONES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 
 _BLOCK_BYTES = 1 << 20
@@ -87,6 +92,52 @@ class DirectoryClone:
         os.chown(target, about.st_uid, about.st_gid, follow_symlinks=False)
         if not stat.S_ISLNK(about.st_mode):
             target.chmod(stat.S_IMODE(about.st_mode))
+
+
+class ImageClone(DirectoryClone):
+    """A clone of a directory in image mode. Without shared blocks, later rounds copy only the zones in `written`."""
+
+    def __init__(self, source: Path, place: Path) -> None:
+        super().__init__(source, place)
+        self.written: set[int] = set()
+        """The caller adds the zones that have changed since the previous round began."""
+
+    def follow(self) -> None:
+        """One round. Raises OSError."""
+        source, target = self._source / FILE, self.place / FILE
+        zones, self.written = sorted(self.written), set()
+        if self.shares:
+            _copy_file(source, target, shares=True)
+            return
+        is_new = not target.exists()
+        with scoped(os.open(source, os.O_RDONLY)) as old, scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
+            size = os.fstat(old).st_size
+            os.ftruncate(new, size)
+            changed = (at for zone in zones for at in range(zone * ZONE_BYTES, size, ZONES * ZONE_BYTES))
+            _copy_zones(old, new, _zones_with_data(old) if is_new else changed)
+
+
+def _zones_with_data(fd: int) -> Iterator[int]:
+    """Where the zones begin that are no holes."""
+    at = 0
+    while True:
+        try:
+            at = os.lseek(fd, at, os.SEEK_DATA) // ZONE_BYTES * ZONE_BYTES
+        except OSError as error:
+            if error.errno == errno.ENXIO:
+                return
+            raise
+        yield at
+        at += ZONE_BYTES
+
+
+def _copy_zones(old: int, new: int, places: Iterable[int]) -> None:
+    """Zeros are not written over zeros: after `fstrim` all free zones count as written, and would fill the disk."""
+    zeros = bytes(ZONE_BYTES)
+    for at in places:
+        data = os.pread(old, ZONE_BYTES, at)
+        if data != zeros or os.pread(new, ZONE_BYTES, at) != zeros:
+            write_all(new, data, at)
 
 
 def check_room(clones: Sequence[DirectoryClone]) -> None:

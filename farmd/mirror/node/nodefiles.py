@@ -10,6 +10,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.node import directoryidentity, disk
 from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
@@ -23,7 +24,9 @@ class NodeFiles:
         self.keys = Keys(Path(config.keys)).check(config.node) if config.keys else None
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this node out, until this process and all its children have closed the descriptor."""
-        self.image = Image(Path(config.directory), folder) if config.image_bytes else None
+        refuse_half_removed(folder)
+        first = config.directories[0]
+        self.image = Image(Path(first.path), folder, first.name) if first.image_bytes else None
         if self.image is not None:
             self.image.drop()
         directories.clear(config, folder)

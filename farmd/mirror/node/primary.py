@@ -98,7 +98,7 @@ class PrimarySide:
         settings = {
             "backing": through(self._root),
             "mount_point": str(self._folder / directories.POINT),
-            "binds": [] if self._image else [(each.name, each.path) for each in self._config.directories],
+            "binds": [(each.name, each.path) for each in self._config.directories if not each.image_bytes],
             "excluded": self._config.exclude,
             "ack": self._config.ack,
             "state": "alone" if self._gate is AckGate.ALONE else "undecided",
@@ -232,13 +232,13 @@ class PrimarySide:
         """Mount missing directories again and return their paths. Raises FarmError."""
         if self._child is None or not self._mounted or self._unmounting or self._is_moved:
             return []
-        if self._image is not None:
-            return [self._config.directory] if await asyncio.to_thread(self._image.mount) else []
-        gone = [each for each in self._config.directories if not is_ours(Path(each.path))]
+        gone = [each for each in self._config.directories if not each.image_bytes and not is_ours(Path(each.path))]
         if gone and not is_ours(self._folder / directories.POINT):
             raise KernelError("the mirror's file system", "somebody unmounted it", "Promote this node again")
         for each in gone:
             bind(self._folder / directories.POINT / each.name, Path(each.path))
+        if self._image is not None and await asyncio.to_thread(self._image.mount):
+            gone.insert(0, self._config.directories[0])
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:

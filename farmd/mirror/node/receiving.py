@@ -8,7 +8,8 @@ Orders:
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
   because a confined process cannot read the journal.
-- `receive`: apply the stream of changes. `hold` pauses the stream for some milliseconds.
+- `receive`: apply the stream of changes. `hold` pauses the stream for some milliseconds. `written` answers
+  where the stream has written since the last such order.
 
 Events: `progress` during a pass, `found` with its findings, `passed` at the end of a pass or resync, and `ended` at the
 end of the stream.
@@ -31,7 +32,7 @@ from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
-from farmd.mirror.datapath.native import hold_received
+from farmd.mirror.datapath.native import hold_received, written_zones
 from farmd.mirror.node.background import Background, Message
 from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
@@ -53,7 +54,7 @@ class Receiving:
         self._names: dict[int, list[bytes]] = {}
         self._resync: socket.socket | None = None
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
-        self.orders: dict[str, Callable[[Message, list[int]], None]] = {
+        self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
             "confine": lambda order, _: confine(order["root"], order["records"], tuple(map(Path, order["readable"]))),
             "names": self._take_names,
             "pass": self._begin_pass,
@@ -61,6 +62,7 @@ class Receiving:
             "receive-resync": self._receive_resync,
             "receive": lambda order, fds: self._streaming.begin(lambda fd: self._apply(fd, order), fds[0]),
             "hold": lambda order, _: hold_received(order["ms"]),
+            "written": lambda _, __: {"zones": written_zones()},
         }
 
     def stop(self) -> None:

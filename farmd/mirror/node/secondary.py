@@ -71,6 +71,8 @@ class SecondarySide:
         self._replaced: ChildProcess | None = None
         """The child of a stream that the primary is about to replace. The end of that stream is no failure."""
         self._child_lock = asyncio.Lock()
+        self._turn = 0
+        """Counts the streams, resyncs and passes that have begun to change the copy."""
         self._outcomes: dict[int, asyncio.Future[Message]] = {}
         self._names: dict[int, list[list[str]]] = {}
         self.progress: PassProgress | None = None
@@ -133,11 +135,22 @@ class SecondarySide:
 
         Raises Refused if this copy does not follow a primary, or something else changes it.
         """
+        await self._following().do("hold", ms=ms)
+
+    async def written(self) -> Message:
+        """The `zones` that the stream has written since the last call (`native.written_zones`). Raises as `hold`.
+
+        They are all that has changed as long as `turn` stays the same.
+        """
+        turn = self._turn
+        return {"zones": (await self._following().do("written"))["zones"], "turn": turn}
+
+    def _following(self) -> ChildProcess:
         if self._child is None or self._child is not self._with_stream or self._outcomes:
             raise Refused(
                 "this copy", "it is not in sync with a primary, or is being compared", "Wait until both are in sync"
             )
-        await self._child.do("hold", ms=ms)
+        return self._child
 
     def begin_stopping(self) -> None:
         """The primary is gone: begin to end the child, and to sync what came from it.
@@ -191,6 +204,7 @@ class SecondarySide:
 
         `changes`: it will change the copy. Raises FarmError.
         """
+        self._turn += changes
         async with self._child_lock:
             if self._child is None:
                 child = await self._take_child()

@@ -20,6 +20,7 @@ import shutil
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -27,10 +28,13 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.config.mirrorfile import SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.node.clone import DirectoryClone, check_room
+from farmd.mirror.datapath.image import FILE, loop_on
+from farmd.mirror.datapath.native import MOST_ZONES
+from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.snapshot import beside
 from farmd.mirror.node.trialroom import TrialRoom
 
@@ -71,19 +75,49 @@ def main() -> None:
 
 
 def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str, Any]:
-    clones = [DirectoryClone(backing(folder, each), beside(each, _CLONE)) for each in config.directories]
+    clones = [
+        (ImageClone if each.image_bytes else DirectoryClone)(backing(folder, each), beside(each, _CLONE))
+        for each in config.directories
+    ]
     check_room(clones)
     held_ms = asyncio.run(_stand_still(folder, clones))
-    places = {each.path: str(beside(each, _CLONE)) for each in config.directories}
-    room = TrialRoom(wanted["script"], wanted["environment"], wanted["within_s"], places)
     log = folder / "trial.log"
-    with log.open("wb") as output:
+    with log.open("wb") as output, ExitStack() as devices:
+        places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
+        room = TrialRoom(wanted["script"], wanted["environment"], wanted["within_s"], places)
         question = json.dumps(asdict(room)).encode()
         ended = subprocess.run(_ROOM, input=question, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
     told = json.loads(ended.stdout) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
     said = words[-1].strip()[:_MOST_WORDS]
     return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "held_ms": held_ms}
+
+
+def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
+    """What the room mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
+    if not isinstance(clone, ImageClone):
+        return str(clone.place)
+    with scoped(os.open(clone.place / FILE, os.O_RDWR)) as file:
+        return os.readlink(f"/proc/self/fd/{devices.enter_context(scoped(loop_on(file)))}")
+
+
+class _WrittenZones:
+    """Tells the clone of an image where the stream has written."""
+
+    def __init__(self, line: Line, clone: DirectoryClone) -> None:
+        self._line, self._clone = line, clone
+        self._turn: int | None = None
+
+    async def fetch(self) -> None:
+        """Call it before each round. Raises FarmError."""
+        while isinstance(self._clone, ImageClone) and not self._clone.shares:
+            told = (await self._line.ask("written"))["data"]
+            if self._turn not in (None, told["turn"]):
+                raise Refused("this copy", "a resync has changed it while it was cloned", "Try again")
+            self._turn = told["turn"]
+            self._clone.written.update(told["zones"])
+            if len(told["zones"]) < MOST_ZONES:
+                return
 
 
 async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
@@ -95,13 +129,16 @@ async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
     if line is None:
         raise DaemonUnreachable("the mirror's node", "it does not run", "See `farmctl mirror status`")
     listening = asyncio.create_task(line.listen(lambda _: None))
+    zones = _WrittenZones(line, clones[0])
     try:
         for _ in range(_MOST_ROUNDS):
+            await zones.fetch()
             if await _round(clones, _PATIENT) < _SHORT_S:
                 break
         for _ in range(_HOLDS):
             began_s = time.monotonic()
             await line.ask("hold", ms=int(_HOLD_S * 1000))
+            await zones.fetch()
             await _round(clones, _URGENT)
             took_s = time.monotonic() - began_s
             await line.ask("hold", ms=0)

@@ -16,6 +16,7 @@ import json
 import os
 import pwd
 import socket
+import stat
 import struct
 import subprocess
 import sys
@@ -25,6 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base import libc
+from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernelmounts import bind, remount
 
 _EMPTY = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
@@ -44,7 +46,7 @@ class TrialRoom:
     environment: Mapping[str, str]
     within_s: float
     clones: Mapping[str, str]
-    """By replicated directory, where its clone is."""
+    """By replicated directory, where its clone is: a folder, or the loop device of an image."""
 
 
 def main() -> None:
@@ -66,8 +68,11 @@ def _furnish(room: TrialRoom) -> None:
             _empty(folder)
     for path, clone in clones.items():
         path.mkdir(parents=True, exist_ok=True)
-        bind(Path(f"/proc/self/fd/{clone}"), path)
-        remount(path, read_only=False)
+        if stat.S_ISBLK(os.fstat(clone).st_mode):
+            mount_device(room.clones[str(path)], path)
+        else:
+            bind(Path(f"/proc/self/fd/{clone}"), path)
+            remount(path, read_only=False)
         os.close(clone)
     with socket.socket() as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _UP))

@@ -1,0 +1,152 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Moves a directory's files into an image when its mirror begins, and out of it when the mirror is removed.
+
+One rule makes both safe at every interruption: as long as `farmd.image` is in the directory, it has all data. The image
+gets its name only when it is complete and durable. It loses its name only when the files beside it are.
+
+A mark in the mirror's folder says that files beside the image are only copies. Without a mark somebody else has put
+them there, and nothing is deleted.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.base.durable import replace_file, sync_folder
+from farmd.base.errors import FarmError, KernelError, Refused, reason
+from farmd.base.handles import scoped
+from farmd.base.phrases import in_bytes
+from farmd.mirror.datapath.image import BLOCK_BYTES, FILE, OPTIONS, loop_on
+
+PACKING, UNPACKING = "packing", "unpacking"
+"""The marks."""
+_LOST = "lost+found"
+_CLOEXEC, _SET_STRING, _CREATE = 1, 1, 6
+"""FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC, FSCONFIG_SET_STRING, FSCONFIG_CMD_CREATE."""
+_SPARE = 1.05
+"""A copy may take so many times the room of its files."""
+
+
+def pack(bare: Path, size_bytes: int, folder: Path) -> None:
+    """Leave in `bare` only a sparse image with the files that were there. An image that is there alone stays.
+
+    `folder` is the mirror's. Nobody may write to `bare` meanwhile. Raises FarmError; a later call goes on safely.
+    """
+    try:
+        if not (bare / FILE).exists():
+            _check_room(bare, bare)
+            with scoped(os.open(bare, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
+                _fill(file, size_bytes, bare)
+                replace_file(folder / PACKING, b"")
+                with scoped(os.open(bare, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as place:
+                    os.link(f"/proc/self/fd/{file}", FILE, dst_dir_fd=place, follow_symlinks=True)
+                os.fsync(file)
+        _remove_copies(bare, folder)
+        (folder / PACKING).unlink(missing_ok=True)
+        sync_folder(folder)
+    except OSError as error:
+        cause = f"the files cannot be moved into it ({reason(error)})"
+        raise KernelError("the image", cause, "See `df` and `dmesg`; no file is lost") from error
+
+
+def unpack(bare: Path, folder: Path) -> None:
+    """Put the image's files in its place, if `bare` has an image. Raises FarmError or OSError; then the image stays."""
+    if not (bare / FILE).exists():
+        return
+    _remove_copies(bare, folder)
+    with scoped(os.open(bare / FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
+        if os.path.lexists(inside / FILE):
+            raise Refused("the image", f"a file in it is called {FILE}, too", "Copy its files out by hand")
+        _check_room(inside, bare)
+        replace_file(folder / UNPACKING, b"")
+        try:
+            _copy(inside, bare)
+        except (FarmError, OSError):
+            _remove_copies(bare, folder)
+            raise
+    (bare / FILE).unlink()
+    sync_folder(bare)
+
+
+def refuse_half_removed(folder: Path) -> None:
+    """Raise Refused if a removal has begun to unpack the image. The node's record no longer describes the copy then."""
+    if (folder / UNPACKING).exists():
+        step = f"Run `farmctl mirror remove {folder.name}` here: no file is lost"
+        raise Refused(f"mirror {folder.name}", "its removal was interrupted", step)
+
+
+def _fill(file: int, size_bytes: int, bare: Path) -> None:
+    """Make an ext4 in the empty `file`, with all that is in `bare`. Durable on return."""
+    os.ftruncate(file, size_bytes)
+    # Lazy initialisation would write zeros later, and all would go to the peer. A sparse file already reads as zeros.
+    options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
+    if shutil.which("mkfs.ext4") is None:
+        raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
+    _run("mkfs.ext4", *options, _path_of(file))
+    with _opened(file) as inside:
+        (inside / _LOST).rmdir()  # Databases take it for their own, and cannot read it. e2fsck makes it anew.
+        _check_room(bare, inside)
+        _copy(bare, inside)
+    os.fsync(file)
+
+
+def _remove_copies(bare: Path, folder: Path) -> None:
+    """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
+    others = sorted(path for path in bare.iterdir() if path.name not in (FILE, _LOST))
+    if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
+        cause = f"{others[0].name} is beside it in the directory, and nothing says which of them counts"
+        raise Refused(FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
+    sync_folder(bare)  # The image's name is durable before any file goes.
+    for path in others:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    sync_folder(bare)
+
+
+def _check_room(source: Path, target: Path) -> None:
+    """Raise Refused if the file system of `target` is too small for the files of `source`."""
+    found = (os.lstat(os.path.join(place, name)) for place, _, names in os.walk(source) for name in names)
+    needed = int(_SPARE * 512 * sum({about.st_ino: about.st_blocks for about in found}.values()))
+    disk = os.statvfs(target)
+    if (room := disk.f_bavail * disk.f_frsize) < needed:
+        cause = f"its files need {in_bytes(needed)}, and where they shall be copied to only {in_bytes(room)} are free"
+        raise Refused("the image", cause, "Make room on the disk for a second copy, or choose a larger image")
+
+
+@contextmanager
+def _opened(file: int) -> Iterator[Path]:
+    """The root of the ext4 in `file`. It is mounted nowhere, so a crash leaves no mount and no loop device."""
+    with scoped(loop_on(file)) as device, scoped(libc.call("fsopen", b"ext4", _CLOEXEC)) as new:
+        for option in (f"source={os.readlink(_path_of(device))}", OPTIONS):
+            libc.call("fsconfig", new, _SET_STRING, *option.encode().split(b"="), 0)
+        libc.call("fsconfig", new, _CREATE, None, None, 0)
+        with scoped(libc.call("fsmount", new, _CLOEXEC, 0)) as root:
+            yield Path(_path_of(root))
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Copy all files with owners, times, links, holes and attributes. Durable on return."""
+    with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:  # syncfs reports errors from now
+        _run("cp", "--archive", f"{source}/.", f"{target}/")
+        libc.call("syncfs", fd)
+
+
+def _run(*words: str) -> None:
+    """Run a program that ends when this process dies: the next run must be alone with the files."""
+    done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
+    if done.returncode:
+        said = done.stderr.strip().partition("\n")[0]
+        raise KernelError("the image", f"{words[0]} failed ({said})", "Mend what it says; no file is lost")
+
+
+def _path_of(fd: int) -> str:
+    """A path by which other programs, too, reach what this process has open."""
+    return f"/proc/{os.getpid()}/fd/{fd}"

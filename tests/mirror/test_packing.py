@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Files move into an image and out of it, and the power may fail before any line of that."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.mirror.datapath import packing
+from farmd.mirror.datapath.image import FILE
+from farmd.mirror.datapath.packing import pack, refuse_half_removed, unpack
+from tests.mirror.power import Disk
+from tests.mirror.trees import differences
+
+pytestmark = pytest.mark.root
+
+SIZE = 16 << 20
+_CUT = 9
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Path:
+    """What must be there in the end."""
+    top = tmp_path / "files"
+    (top / "sub").mkdir(parents=True)
+    (top / "sub/table").write_bytes(os.urandom(300_000))
+    (top / "same").hardlink_to(top / "sub/table")
+    (top / "link").symlink_to("sub")
+    os.setxattr(top / "same", "user.mark", b"1")
+    for path in (top, top / "sub", top / "same"):
+        os.chown(path, 108, 109)
+        path.chmod(0o2750)
+    return top
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Disk]:
+    made = Disk(tmp_path / "disk.img", tmp_path / "disk", "64M")
+    made.make()
+    yield made
+    made.unmount()
+
+
+def place(disk: Disk, files: Path) -> tuple[Path, Path]:
+    """A directory with these files, and an empty folder for its mirror."""
+    script = 'rm -rf data folder; mkdir folder; cp -a "$0" data; sync -f .'
+    subprocess.run(["sh", "-ec", script, files], cwd=disk.point, check=True)
+    return disk.point / "data", disk.point / "folder"
+
+
+def lost(files: Path, bare: Path) -> list[str]:
+    """What differs, but for the time of the directory itself: an image has come and gone there."""
+    return [one for one in differences(files, bare) if not one.startswith("b'.' mtime")]
+
+
+def is_cut(line: int, work: Callable[[], None]) -> bool:
+    """Do `work` in a process that dies before so many of the lines that say its steps; whether it had so many."""
+    lines, steps = count(), ("pack", "unpack", "_remove_copies")
+
+    def trace(frame: FrameType, event: str, _: Any) -> Any:
+        if event == "line" and next(lines) == line:
+            os._exit(_CUT)
+        return trace if frame.f_code.co_filename == packing.__file__ and frame.f_code.co_name in steps else None
+
+    if (child := os.fork()) == 0:
+        try:
+            sys.settrace(trace)
+            work()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    assert status in (0, _CUT)
+    return status == _CUT
+
+
+@pytest.mark.parametrize("way", ["in", "out"])
+def test_no_file_is_lost_wherever_the_power_fails(disk: Disk, files: Path, way: str) -> None:
+    bare, folder = place(disk, files)
+    for line in count():
+        if way == "out":
+            pack(bare, SIZE, folder)
+        was_cut = is_cut(line, lambda: pack(bare, SIZE, folder) if way == "in" else unpack(bare, folder))
+        disk.lose()
+        disk.mount()
+        if way == "in" and line % 2:  # The order is given again, or else the mirror is removed.
+            pack(bare, SIZE, folder)
+            assert os.listdir(bare) == [FILE]
+        if way == "out" and os.listdir(bare) != [FILE]:
+            with pytest.raises(Refused, match="removal was interrupted"):
+                refuse_half_removed(folder)
+        unpack(bare, folder)
+        assert lost(files, bare) == [], line
+        if not was_cut:
+            break
+        place(disk, files)
+    assert line > 12
+
+
+def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path) -> None:
+    bare, folder = place(disk, files)
+    pack(bare, SIZE, folder)
+    (bare / "newer").touch()
+    with pytest.raises(Refused, match="newer is beside it"):
+        pack(bare, SIZE, folder)
+    with pytest.raises(Refused, match="newer is beside it"):
+        unpack(bare, folder)
+    assert sorted(os.listdir(bare)) == [FILE, "newer"]
+
+
+def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
+    (files / "large").write_bytes(os.urandom(SIZE))
+    bare, folder = place(disk, files)
+    with pytest.raises(Refused, match="larger image"):
+        pack(bare, SIZE, folder)
+    assert lost(files, bare) == []
+
+    pack(bare, 2 * SIZE, folder)
+    with suppress(OSError), (disk.point / "filler").open("wb", buffering=0) as filler:
+        while True:
+            filler.write(bytes(1 << 20))
+    with pytest.raises(Refused, match="Make room"):
+        unpack(bare, folder)
+    assert os.listdir(bare) == [FILE]
