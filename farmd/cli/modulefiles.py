@@ -106,6 +106,9 @@ def add(
             help="Ready module with data: its directories, if farmd does not find them; repeatable",
         ),
     ] = None,
+    image: Annotated[
+        str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep them in an image, e.g. 20G")
+    ] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
@@ -123,7 +126,7 @@ def add(
         _show_ready(session)
         return
     name = name or source.absolute().name.removesuffix(modulestore.PACKAGE_SUFFIX)
-    wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()))
+    wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
     refuse_other_edits(session, config, name)
     with modulestore.undone_if_refused(config, name):
         if not modulestore.is_source(source):
@@ -242,10 +245,19 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
         step = f"Start it. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
         raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
+    then = _out_of_image(copy) if copy.get("image_bytes") else ""
     if not module["services"]:
-        return ""
+        return then
     start = f"systemctl start {' '.join(module['services'])}"
-    return f".\nNeither server runs it any more. To go on without farmd, run this on {_newest(copy)}: {start}"
+    return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {_newest(copy)}: {start}"
+
+
+def _out_of_image(copy: Mapping[str, Any]) -> str:
+    place = copy["directory"]
+    return (
+        f".\nEach server copies the files out of the image, and lists the mirror until then: `farmctl mirror status`."
+        f"\nIf {place} holds only farmd.image then, as on a full disk, run: mount -o loop {place}/farmd.image {place}"
+    )
 
 
 def _newest(copy: Mapping[str, Any]) -> str:

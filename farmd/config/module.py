@@ -176,6 +176,8 @@ class PairConfig:
     """Where the first service works, if it works with its data. Elsewhere it has other data, and must not serve."""
     trial_at: str = ""
     """`03:30`: the time of day at which the secondary starts the application on a clone of its copy; empty: never."""
+    image_bytes: int = 0
+    """The first directory is in image mode, in an image of this size; 0: all are in file mode."""
 
 
 @dataclass(frozen=True, slots=True)

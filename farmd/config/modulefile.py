@@ -103,6 +103,7 @@ def _pair(file: ModuleFile) -> PairConfig:
         by_itself=file.takeover == "auto",
         default_primary=file.default_primary,
         trial_at=file.trial_at,
+        image_bytes=file.image,
     )
 
 
@@ -188,7 +189,17 @@ def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
     yield from _rule_mistakes(file)
 
 
-PAIR_KEYS = ("nodes", "directories", "exclude", "works_in", "mirror_port", "takeover", "default_primary", "trial_at")
+PAIR_KEYS = (
+    "nodes",
+    "directories",
+    "exclude",
+    "image",
+    "works_in",
+    "mirror_port",
+    "takeover",
+    "default_primary",
+    "trial_at",
+)
 """Keys that mean something in mode `mirror` only."""
 
 
@@ -211,6 +222,8 @@ def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     for i, path in enumerate(file.directories):
         if not path.startswith("/") or ".." in path.split("/") or not path.strip("/"):
             yield Mistake(("directories", i), f'"{path[:60]}" is no directory', 'Write one such as "/srv/db".')
+    if file.image and file.exclude:
+        yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):
         if (fault := exclusions.fault(pattern)) is not None:
             yield Mistake(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')

@@ -76,6 +76,8 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
     step = f"Run `farmctl module remove {module}`, then add it again with the new settings: its files stay"
     if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
         raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change while it is there", step)
+    if old.image_bytes != new.image_bytes:
+        raise Refused(f"module {module}", "its image cannot come, go or change its size while it is there", step)
     if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
         return
     if set(old.nodes) == set(new.nodes):
@@ -88,9 +90,10 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
 def _directories(pair: PairConfig) -> tuple[Directory, ...]:
     """Each by its whole path, as two may end alike: `/etc/postgresql` and `/var/lib/postgresql`."""
     several = len(pair.directories) > 1
-    return tuple(
+    first, *others = (
         Directory(path, path.strip("/").replace("/", "-") if several else "", pair.exclude) for path in pair.directories
     )
+    return replace(first, image_bytes=pair.image_bytes), *others
 
 
 def place_of(member: Member, port: int) -> str:

@@ -3,10 +3,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 from pydantic import Field, PlainValidator
 
+from farmd.base.errors import BadRequest
 from farmd.config.durations import seconds
 from farmd.config.farmshape import (
     FilePath,
@@ -19,6 +21,7 @@ from farmd.config.farmshape import (
     refuse,
     shown,
 )
+from farmd.config.mirrorfile import MIN_IMAGE_BYTES, size
 from farmd.config.mirrorshape import MAX_DIRECTORIES
 from farmd.config.module import (
     MIRROR_PORT,
@@ -66,6 +69,13 @@ def _unit(value: object) -> str:
     if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
         raise refuse(f"is {shown(value)}, which no unit is called", "See `systemctl list-units --type=service`.")
     return value
+
+
+def _image(value: object) -> int:
+    with suppress(BadRequest):
+        if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
+            return size_bytes
+    raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", 'Write one such as "20G".')
 
 
 Duration = Annotated[float, PlainValidator(_duration)]
@@ -138,6 +148,7 @@ class ModuleFile(Table):
     nodes: Annotated[list[Name], Field(max_length=2)] = Field(default=[])
     directories: Annotated[list[str], Field(max_length=MAX_DIRECTORIES)] = Field(default=[])
     exclude: list[str] = Field(default=[])
+    image: Annotated[int, PlainValidator(_image)] = 0
     works_in: str = ""
     mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
     takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]

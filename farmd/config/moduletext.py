@@ -97,6 +97,7 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "nodes": (list(pair.nodes), []),
         "directories": (list(pair.directories), []),
         "exclude": (list(pair.exclude), []),
+        "image": (str(pair.image_bytes), "0"),
         "works_in": (pair.works_in, ""),
         "mirror_port": (pair.port, MIRROR_PORT),
         "takeover": (TAKEOVERS[not pair.by_itself], TAKEOVERS[0]),

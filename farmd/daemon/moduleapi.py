@@ -84,7 +84,7 @@ async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
 
 async def _wishes(request: Request) -> ReadyWishes:
     """What is to be found on this server is not said."""
-    body = await Body.read(request, {"vip", "service", "ports", "with", "directories"})
+    body = await Body.read(request, {"vip", "service", "ports", "with", "directories", "image"})
     vip = body.value("vip", str, default="")
     try:
         ip_address(vip)
@@ -93,8 +93,8 @@ async def _wishes(request: Request) -> ReadyWishes:
     ports = tuple(body.value("ports", str, default="").split())
     if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
         raise BadRequest("ports", f"{wrong[0]!r} is no port", "Give ports such as 80/tcp")
-    service, other = (body.value(name, str, default="") for name in ("service", "with"))
-    return ReadyWishes(vip, service, ports, other, body.lines("directories"))
+    service, other, image = (body.value(name, str, default="") for name in ("service", "with", "image"))
+    return ReadyWishes(vip, service, ports, other, body.lines("directories"), image)
 
 
 def _name(request: Request) -> str:

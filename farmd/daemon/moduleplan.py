@@ -19,6 +19,7 @@ from farmd.base.knock import refusal
 from farmd.base.phrases import in_bytes
 from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig, Member
+from farmd.config.mirrorfile import size
 from farmd.config.modulepair import REGISTER_PORT, has_arbiter, register_places
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
@@ -32,6 +33,8 @@ UNDECIDED = "does not fail over by itself, as nobody decides between the two ser
 DECIDE = "choose a store for that with `farmctl third-vote`, or let a third server join"
 _KNOCK_S = 1.0
 _WEIGH_S = 10.0
+_IMAGE_SPARE = 1.25
+"""ext4 takes its part of an image."""
 _FRESH_BYTES = 64e6
 """Two new databases may differ by so much: PostgreSQL and MariaDB prepare log files ahead."""
 
@@ -54,6 +57,9 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
+    if wanted.image:
+        used = int(await datafolders.ask("weigh", found.directories[0]))
+        refuse_small_image(wanted.image, used, int(await datafolders.ask("room", found.directories[0])))
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
         was_mirrored = await asyncio.to_thread(modulestore.had, config.path, found.directories[0])
@@ -63,6 +69,19 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
             data["notes"].append(f"it {UNDECIDED}: {DECIDE}")
         data["loses"] = there.loses
     return data
+
+
+def refuse_small_image(image: str, used_bytes: int, free_bytes: int) -> None:
+    """Raises FarmError if the data would not get into the image. The application would be stopped for it in vain."""
+    needed = int(used_bytes * _IMAGE_SPARE)
+    if size(image) < needed:
+        cause = f"the data take {in_bytes(used_bytes)} already"
+        raise Refused(f"--image {image}", cause, "Choose a size that they will never reach: an image does not grow")
+    if free_bytes < needed:
+        cause = (
+            f"the data need {in_bytes(needed)} more while they are copied into it, and {in_bytes(free_bytes)} are free"
+        )
+        raise Refused(f"--image {image}", cause, "Make room on their disk")
 
 
 async def weigh_here(request: Request) -> DirectoriesData:

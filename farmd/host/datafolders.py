@@ -5,6 +5,7 @@
     python -m farmd.host.datafolders linked PATH...       these folders, and those to which links in them lead
     python -m farmd.host.datafolders make PATH...         where these folders are here, and which are mount points
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
+    python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
 
 Each answers with JSON. A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import stat
 import sys
 import time
@@ -170,7 +172,7 @@ def main() -> None:
     """Answer one question."""
     verb, *words = sys.argv[1:]
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
-    verbs |= {"weigh": weigh, "origin": origin}
+    verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
     try:
         found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)
     except OSError as error:

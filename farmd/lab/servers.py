@@ -63,9 +63,14 @@ Type=oneshot
 RemainAfterExit=yes
 ExecStart=mount -t bpf bpf /sys/fs/bpf
 """
+# For mirrors in image mode. A container has no udev, and all servers share this machine's loop devices.
+_LOOP_DEVICES = "c /dev/loop-control 0600 - - - 10:237\n" + "".join(
+    f"b /dev/loop{number} 0600 - - - 7:{number}\n" for number in range(128)
+)
 _UNITS = {
     "etc/systemd/system/lab-bpffs.service": _BPFFS_UNIT,
     "etc/systemd/system/sysinit.target.d/lab.conf": "[Unit]\nWants=lab-bpffs.service\n",
+    "etc/tmpfiles.d/lab-loop.conf": _LOOP_DEVICES,
 }
 _ENVIRONMENT = {"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "yes", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"}
 

@@ -19,3 +19,5 @@ class ReadyWishes:
     """Mode `mirror`: the node with the other copy."""
     directories: tuple[str, ...] = ()
     """Mode `mirror`: what both nodes shall have."""
+    image: str = ""
+    """Mode `mirror`: the size of an image for the first directory, such as `20G`."""

@@ -134,6 +134,8 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         known = ", ".join(one.name for one in entries())
         raise NotFound(f"module {name}", "there is no such folder, package or ready module", f"Ready are {known}")
     is_mirror = entry.mode == ModuleMode.MIRROR
+    if wanted.image and not is_mirror:
+        raise BadRequest("--image", f"{name} copies no data to another server", "Leave --image out")
     if wanted.other and not is_mirror:
         command = f"farmctl module add mirror --service {wanted.service or 'UNIT'} --with {wanted.other}"
         step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; else leave --with out"
@@ -157,9 +159,10 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         directories = [*data, *_places(entry.also, unit)]
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(MIRROR_PORT) if port not in taken.values())
-        pair = _pair(entry, sorted((me, wanted.other)), directories, port)
+        pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
         pair += [] if given else [f"works_in = {json.dumps(data[0])}"]
-        notes.append(f"it is stopped on {me} when it is added, and starts again some seconds later")
+        again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
+        notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
     return ModulePlan(text, tuple(notes), state.start_s, tuple(directories), port)
 
@@ -207,9 +210,11 @@ def _filled(text: str, unit: str) -> str:
     return text.replace("%i", instance).replace("%I", plain)
 
 
-def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int) -> list[str]:
+def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
     lines = [f"nodes = {_list(nodes)}", f"directories = {_list(directories)}"]
     lines += [] if port == MIRROR_PORT else [f"mirror_port = {port}"]
+    if image:  # What the entry excludes comes along then. An application finds it after a power cut, too.
+        return [*lines, f"image = {json.dumps(image)}"]
     return [*lines, *([f"exclude = {_list(entry.exclude)}"] if entry.exclude else [])]
 
 

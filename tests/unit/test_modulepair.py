@@ -79,6 +79,22 @@ def test_its_text_can_be_written_again() -> None:
     assert parse_module(render_module(module), Path("/m/db/module.toml")) == module
 
 
+def test_the_first_directory_can_be_in_an_image_that_stays_as_it_is() -> None:
+    plain = PAIR.replace('"/srv/db"', '"/srv/db", "/etc/db"')
+    text = f'{plain}image = "2G"\n'
+    config = farm(text)
+    (module,) = config.modules
+    mirror = mirror_of(config, module, KEYS)
+
+    assert mirror is not None
+    assert [each.image_bytes for each in check(mirror).directories] == [2 << 30, 0]
+    assert parse_module(render_module(module), module.file) == module
+    assert "not a size" in problems(f'{plain}image = "1M"\n')
+    assert "nothing can be excluded" in problems(f'{text}exclude = ["*.pid"]\n')
+    with pytest.raises(Refused, match="its image cannot"):
+        check_change(farm(plain), config)
+
+
 def test_two_servers_without_a_third_leave_it_to_a_person() -> None:
     config = farm(PAIR)
     two = replace(config, members=config.members[:2])

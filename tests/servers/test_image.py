@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""PostgreSQL with its data in an image, on whole servers: from `module add --image` to `module remove`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from farmd.lab.lab import Lab
+from farmd.lab.plan import VIP
+from tests.servers import database
+from tests.servers.campaign import Campaign
+from tests.servers.conftest import MakeServers
+from tests.servers.database import PAIR, must, sql
+
+pytestmark = pytest.mark.lab
+
+DATA = "/var/lib/postgresql/15/main"
+OLD = "SELECT count(*) FROM old"
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers: MakeServers, package: Path) -> Lab:
+    lab = module_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
+    database.form_farm(lab, package)
+    must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
+    sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
+    sql(lab, "CREATE TABLE old AS SELECT generate_series(1, 1000)", "10.77.0.11")
+    small = lab.server("node1").run(f"farmctl module add postgresql --vip {VIP} --with node2 --image 16M".split())
+    assert "an image does not grow" in small.stderr
+    database.add_module(lab, "postgresql", "db", "--image 2G")
+    database.in_order(lab, "node1")
+    return lab
+
+
+def test_the_data_of_before_are_in_the_image(lab: Lab) -> None:
+    assert must(lab, database.primary(lab), "findmnt", "-no", "SOURCE", DATA).split()[-1].startswith("/dev/loop")
+    assert sql(lab, OLD) == "1000\n"
+
+
+@pytest.mark.parametrize("harm", ["power", "trial", "frozen-reads", "cable", "swap", "mirror", "both"])
+def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
+    Campaign(lab, tmp_path).turns([harm])
+
+
+def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None:
+    sql(lab, "INSERT INTO old VALUES (0)")
+    assert "out of the image" in must(lab, database.primary(lab), "farmctl", "module", "remove", "db")
+    for node in PAIR:
+        must(lab, node, "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
+        assert "farmd.image" not in must(lab, node, "ls", DATA)
+        must(lab, node, "systemctl", "start", "postgresql@15-main")
+        assert sql(lab, OLD, str(lab.plan.host(node).addresses[0].ip)) == "1001\n"
