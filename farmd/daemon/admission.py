@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets servers into the cluster: gives out invitations, and makes a server with one a member, by a new revision."""
+"""Lets servers into the cluster: gives out invitations, and adds an invited server by making a new revision."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Invitation(NamedTuple):
     replaced: str = ""
     """The member whose place the new server takes."""
     alone: bool = False
-    """Also without a majority of the voters: those that are missing are lost for good."""
+    """It may join without a majority of the voters, because the missing voters are lost for good."""
 
 
 class ClusterAdmission(Part):
@@ -81,11 +81,11 @@ class ClusterAdmission(Part):
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
     async def _meet(self, _: Request) -> Mapping[str, Any]:
-        """The address and ports at which this server calls the one that wants to join."""
+        """The port on which this server will call the server that wants to join."""
         return {"port": self._port}
 
     async def _reach(self, request: Request) -> Operation:
-        """Another server wants to know whether this one, too, reaches a new one. Refused if not."""
+        """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
         address = (await Body.read(request, {"address"})).value("address", str)
         await self._call(address)
         return Operation(accepted=True, text=f"{address} answers")
@@ -94,7 +94,7 @@ class ClusterAdmission(Part):
         await asyncio.to_thread(echo.check, self._own, address, self._port, PORT, secrets.token_bytes(16))
 
     async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
-        """A firewall may let the new server speak with this one only. Others that are off are not asked."""
+        """Have all members call the new server: a firewall may let only some through. Silent members are skipped."""
         await self._call(address)
         asked = [self._keeper.ask(member, _REACH, {"address": address}) for member in others]
         for answer in await asyncio.gather(*asked, return_exceptions=True):
@@ -121,7 +121,7 @@ class ClusterAdmission(Part):
 
             def make(newest: Revision) -> tuple[ClusterFiles, str]:
                 text = newest.files.farm_toml
-                # Another server may have joined meanwhile by another member, and have the number.
+                # Choose the number again: another server may have joined through another member and taken it.
                 now = farmfile.parse(text, self._path, host_name=config.me.name)
                 known = now.member(new.name)
                 if known is None:
@@ -137,7 +137,7 @@ class ClusterAdmission(Part):
         return {"farm": config.farm, "name": new.name, "revision": made.pack()}
 
     def _invited(self, secret: str) -> str:
-        """Which invitation it is."""
+        """The hash under which the invitation with this secret is kept. Raises NotPermitted if there is none."""
         try:
             wanted = _hash(bytes.fromhex(secret))
         except ValueError:
@@ -148,7 +148,7 @@ class ClusterAdmission(Part):
         return wanted
 
     def _read(self) -> dict[str, Invitation]:
-        """By the hash of its secret, each that is still good. They last over reloads, not over a reboot."""
+        """The valid invitations, by the hash of their secret. They survive a reload, but not a reboot."""
         with suppress(OSError, ValueError, TypeError):
             known = {each: Invitation(*given) for each, given in json.loads(self._invitations.read_text()).items()}
             return {each: given for each, given in known.items() if given.until_ns > boot_ns()}
@@ -160,10 +160,10 @@ class ClusterAdmission(Part):
 
 
 def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
-    """The new member: in the place of a lost one, or with the lowest free number. Refused if somebody else is there.
+    """The new member: it replaces a lost member, or gets the lowest free number. Refused if name or address is taken.
 
-    A member that comes with its own name and address again was cut short when it joined, or was installed anew: it
-    answers where its engine would, so that does not run.
+    A member may join again with its own name and address: its first join was cut short, or it was installed anew. Its
+    engine cannot be running, because the joining server answers on the engine's port.
     """
     name, address = asked.name, asked.address
     for member in config.members:

@@ -59,11 +59,12 @@ HTTP_STATUS = {
 """HTTP status by `FarmError.code`."""
 
 _MOST_BYTES = 4 << 20
-"""Of a request that another node passes on."""
+"""Largest body of a request that another node passes on."""
 _NETWORK = "farmd.network"
 _DYNAMIC_USERS = range(61184, 65520)
-"""systemd makes them for services that shall have no rights, such as farm-web: they count as the network on any socket,
-whatever group they are in."""
+"""User ids that systemd gives to services without rights, such as farm-web. These users count as callers from the
+network on every socket, whatever group they are in.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -76,7 +77,7 @@ def build(
 ) -> Starlette:
     """The API as an ASGI application in front of `backend`, with `more` paths of the daemon's parts.
 
-    `guard` tells callers apart; orders that are no events by themselves go to `tell`.
+    `guard` identifies callers. An order that logs no event of its own is logged through `tell`.
     """
     api = _Api(backend, guard or Authenticator(), tell)
     handlers: Mapping[Any, Any] = {
@@ -98,7 +99,7 @@ def build(
         *more,
     ]
 
-    @cache  # Any stranger may ask, again and again.
+    @cache  # Cached, because callers without a pass may ask for it as often as they like.
     def description() -> bytes:
         return json.dumps(describe(paths)).encode()
 
@@ -120,7 +121,7 @@ def from_network(app: ASGIApp) -> ASGIApp:
 
 
 class _Api:
-    """Requests to backend calls, results to envelopes."""
+    """Turns requests into calls of the backend, and wraps the results in envelopes."""
 
     def __init__(self, backend: ServerBackend, guard: Authenticator, tell: TellEvent | None) -> None:
         self._backend = backend
@@ -128,7 +129,7 @@ class _Api:
         self._tell = tell
 
     def endpoint(self, path: ApiPath) -> Callable[[Request], Awaitable[Response]]:
-        """Checks who asks, and wraps what `path` answers."""
+        """The handler of `path`: checks the caller's role, and wraps the answer in an envelope."""
 
         async def answer(request: Request) -> Response:
             uid = getattr(request.state, "uid", 0)
@@ -141,7 +142,7 @@ class _Api:
                 if not await asyncio.to_thread(self._guard.may_administer, client):
                     caller = Caller(caller.name, AccessRole.CONTROL)
                     step = "The cluster's keys are being changed: wait, or run `farmctl rekey` on a server"
-            if only and only != await _digest(request):  # A stranger's body is not read for that.
+            if only and only != await _digest(request):  # The body is read only if the caller has a pass.
                 raise NotPermitted("your pass", "it is for another request", "Ask again")
             if not caller.role.may(path.role):
                 raise NotPermitted(f"{request.method} {request.url.path}", f"{caller.name} may not do that", step)
@@ -249,7 +250,7 @@ class _Api:
 
 
 async def _digest(request: Request) -> str:
-    """As the node that passes it on has made it."""
+    """The digest of a request, computed in the same way as by the node that passed the request on."""
     length = request.headers.get("content-length", "")
     if not length.isdecimal() or int(length[:9]) > _MOST_BYTES:
         raise BadRequest("request body", "it has no length, or is too long", f"Send {_MOST_BYTES} bytes at most")

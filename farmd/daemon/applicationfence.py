@@ -15,7 +15,7 @@ from farmd.host import cgroups, systemd
 from farmd.modules.keeper import ModuleKeeper
 
 _LOOK_S = 1.0
-"""A service gets a new control group at each start. So it is fenced at most this long after it has begun."""
+"""Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long."""
 
 
 async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -> None:
@@ -27,12 +27,12 @@ async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -
         for keeper in keepers:
             with suppress(FarmError):  # Without control groups no script runs.
                 folders[f"scripts of {keeper.config.name}"] = keeper.scripts.group.path
-            if asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: asking systemd costs.
+            if asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: asking systemd is slow.
                 asked[keeper] = keeper.since, keeper.serving
                 folders |= await _folders_of(unit for unit in keeper.config.units if unit not in folders)
         ids: set[int] = set()
         for folder in folders.values():
-            with suppress(OSError):  # It does not run.
+            with suppress(OSError):  # The group does not exist: nothing runs in it.
                 ids.add(folder.stat().st_ino)
         if ids != told:
             filter_.fence_applications(told := ids)
@@ -43,7 +43,7 @@ async def _folders_of(units: Iterable[str]) -> dict[str, Path]:
     """The control groups of those units that run."""
     found = {}
     for unit in units:
-        with suppress(FarmError):  # It is fenced at its VIP all the same.
+        with suppress(FarmError):  # If systemd fails, the unit is still fenced at its VIP.
             if group := (await systemd.show(unit)).cgroup.strip("/"):
                 found[unit] = cgroups.mount() / group
     return found

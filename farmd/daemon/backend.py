@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from farmd.daemon.server import Daemon
 
 _LEAST_BYTES = 16 << 20
-"""With less room than this on its disk a server is in trouble soon."""
+"""With less free space than this, `status` warns that the disk is full."""
 
 
 class DaemonBackend(ServerBackend):
@@ -87,7 +87,7 @@ class DaemonBackend(ServerBackend):
         )
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
-        """Give `member` no new clients. Refused without `force` if nobody else would serve."""
+        """Give `member` no new clients. Refused without `force` if no other node would serve them."""
         target = self._serving(member)
         report = await self._engine.report()
         if not force:
@@ -136,13 +136,13 @@ class DaemonBackend(ServerBackend):
         return Operation(accepted=True, text=f"{text} from the next view on")
 
     async def explain(self, question: Question) -> Explanation:
-        """Which node serves this client, with the loaded program's word for it."""
+        """Which node serves this client, checked against the verdict of the loaded filter."""
         report = await self._engine.report()
         probe = None if self._filter is None else partial(self._probe, self._filter)
         return explain(self._config, self._hash_key, report, question, probe, boot_ns())
 
     def _probe(self, filter_: Filter, frame: bytes) -> Probe:
-        """The filter's word for a frame to the virtual MAC; where there is none, clients send it to this node's own."""
+        """The filter's verdict on a frame. Without a virtual MAC, the frame is addressed to this node's own MAC."""
         if self._config.shared_mac is None:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
                 frame = mac_of(filter_.attachments[0].interface, ask) + frame[6:]
@@ -188,7 +188,7 @@ class DaemonBackend(ServerBackend):
 
 
 def _full_disk(folder: Path) -> Iterator[ProblemData]:
-    """A server serves on without room on its disk, so somebody has to say it before the next start needs some."""
+    """Warn of a full disk. The server goes on serving, so nobody would notice before the next start needs space."""
     with suppress(OSError):
         disk = os.statvfs(folder)
         if (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps this server's certificate good: another address, another authority, or its end near, and it makes a new one.
+"""Renews this server's certificate when the address or the authority has changed, or the certificate expires soon.
 
-That is one reason why every server has the authority's key; the other is that any of them can let a server in. When a
-server is removed the cluster gets a new authority, so what it knows is worth nothing.
+Every server has the authority's key, so that it can renew its certificate and let new servers in. When a server is
+removed, the cluster gets a new authority, so the removed server's key is worthless.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ _ENDING = (
         "Give it another one with `farmctl certificate`",
     ),
 )
-"""What no server can renew by itself: its file, what people are told, and what they can do."""
+"""Certificates that no server can renew by itself: the file, the warning, and the next step."""
 
 
 class ServerCertificate(Part):
-    """A cluster that was made by hand has no authority, and nothing to keep."""
+    """Keeps this server's certificate valid. Does nothing in a cluster made by hand, which has no authority."""
 
     def __init__(self, config: FarmConfig, tell: TellEvent) -> None:
         self.name = "certificate"
@@ -44,13 +44,13 @@ class ServerCertificate(Part):
         self._tell = tell
 
     async def run(self) -> None:
-        """Look now and then."""
+        """Check the certificate once an hour, until cancelled."""
         while True:
             await asyncio.to_thread(self._look)
             await asyncio.sleep(_LOOK_S)
 
     async def show(self) -> PartStatus:
-        """The authority's end is a person's business: all servers must have a new one before."""
+        """Warn of certificates that expire soon and that only a person can renew."""
         problems = []
         for file, what, step in _ENDING:
             with suppress(OSError, ValueError):
@@ -61,7 +61,7 @@ class ServerCertificate(Part):
         return PartStatus(problems=problems)
 
     async def _take_named(self, request: Request) -> Operation:
-        """Another certificate for the console, for browsers that come by name."""
+        """Store the certificate that the console shows to browsers that ask for a host name."""
         body = await Body.read(request, {"chain", "key"})
         chain, key = body.value("chain", str), body.value("key", str)
         try:

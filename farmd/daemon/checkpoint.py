@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Before a planned move the application writes what it has in memory, while it still serves.
+"""Before a planned move, has the application write its memory to disk while it still serves.
 
-Else its clients wait for that: a database writes it all at its end, which may take much longer than the move itself.
+Otherwise a database writes everything when it stops. Its clients wait for that, often much longer than for the move.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from farmd.host import command, systemd
 from farmd.modules import catalogue
 
 _WITHIN_S = 60.0
-"""After so long it moves all the same: perhaps it hangs."""
+"""After this long the module moves anyway: the application may hang."""
 
 
 class ApplicationCheckpoint:
-    """That of one module on this node."""
+    """The checkpoint of one module on this node."""
 
     def __init__(self, services: Sequence[str], done: Callable[[], None]) -> None:
         """`done` is called when the application has written everything, or cannot."""
@@ -28,19 +28,19 @@ class ApplicationCheckpoint:
         self._writing: asyncio.Task[None] | None = None
 
     def is_over(self) -> bool:
-        """Whether the application has written everything; it begins if it has not begun."""
+        """Whether the application has written everything. The first call starts the checkpoint."""
         if self._writing is None:
             self._writing = asyncio.create_task(self._write_and_tell(), name="checkpoint")
         return self._writing.done()
 
     def forget(self) -> None:
-        """It stays here, so before its next move it has to write again."""
+        """The module stays on this node, so its next move needs a new checkpoint."""
         if self._writing is not None:
             self._writing.cancel()
             self._writing = None
 
     async def write(self) -> None:
-        """Return when the application has written everything, if a ready module says how; it may not run at all."""
+        """Run the services' checkpoint script, if there is one. Errors are ignored: the services may not run."""
         script = catalogue.checkpoint_script(self._services)
         if script and systemd.present():
             argv = systemd.unconfined(["sh", "-c", script], "farmd has a database write its memory", Path("/"), ())

@@ -33,12 +33,12 @@ ANSWER_S = 5.0
 _MOST_S = 90.0
 _ORDER_S = 30.0
 _MOST_BYTES = 1 << 20
-"""As farm-web."""
+"""Largest body of a request; farm-web has the same limit."""
 _CONNECT_S = 1.5
-"""For each of a node's addresses."""
+"""Seconds to wait for a connection to each address of a node."""
 _SERVER = Caller("farmd", AccessRole.ADMIN)
 _KEPT, _KEPT_S = 4, 4.0
-"""So many connections to a node are kept, for less than farm-web keeps them (5 s)."""
+"""How many idle connections to a node are kept, and for how many seconds. farm-web closes them after 5 s."""
 
 
 class ClusterNodes(Part):
@@ -61,10 +61,12 @@ class ClusterNodes(Part):
         return [member.name for member in self._config.members if member != self._config.me]
 
     def may_administer(self, client: str) -> bool:
-        """Whether an administrator's orders are taken from this address. While the cluster gets new keys only its
-        servers give any: one that is removed still knows the old keys, and could fetch the new ones with them.
+        """Whether an administrator's orders are accepted from this address.
+
+        While the cluster gets new keys, only members may give such orders. A removed server still knows the old keys,
+        and could fetch the new keys with them.
         """
-        with suppress(FarmError, ValueError):  # Somebody edits the file, or the caller is the console.
+        with suppress(FarmError, ValueError):  # The key file is being edited, or the caller is the console.
             if len(read_key_file(self._config.key_file).keys) == 1:
                 return True
             place = ip_address(client)
@@ -82,14 +84,14 @@ class ClusterNodes(Part):
         within_s: float = ANSWER_S,
         caller: Caller = _SERVER,
     ) -> Answer[Any]:
-        """What farmd on `node` answers to `/v1/...`; if nobody else asks it is this server, which may do everything.
+        """What farmd on `node` answers to `/v1/...`. The default `caller` is this server, which may do everything.
 
         Raises what `farmd.client.Client` does, with the node's name; PeerError if it cannot be reached.
         """
         return await self._call(self._member(node), method, path, body, within_s, caller)
 
     async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """The data of another server's answer to a question that takes it some time.
+        """POST a slow request to another server, and return the data of its answer.
 
         `member` may have joined since this farmd has read its configuration.
         """
@@ -124,14 +126,14 @@ class ClusterNodes(Part):
         return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
 
     async def _forward(self, request: Request) -> Response:
-        """The other node's answer as it came."""
+        """Pass a request on to the node that its path names, and return that node's answer unchanged."""
         body = bytearray()
         async for chunk in request.stream():
             body += chunk
             if len(body) > _MOST_BYTES:
                 raise Refused("request body", f"it is longer than {_MOST_BYTES} bytes", "Send a shorter one")
         member = self._member(str(request.path_params["node"]))
-        # As it came, without `/v1/nodes/NODE`: a name in it may have a slash of its own, as %2F.
+        # Use the raw path, without `/v1/nodes/NODE`: a name in it may contain a slash, written as %2F.
         start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
         if not start or unquote(rest).startswith("nodes/"):
             raise Refused(request.url.path, "a node passes no request on for another one", "Ask the node itself")
@@ -160,7 +162,7 @@ class ClusterNodes(Part):
             raise unreachable(member.name, error) from error
 
     async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
-        """Questions reuse a connection if there is one: consoles ask each second. Orders never do."""
+        """A GET reuses an idle connection, because consoles ask each second. An order always opens a new connection."""
         idle = self._idle.setdefault(member.name, [])
         while method == "GET" and idle:
             line, since_s = idle.pop()
@@ -176,7 +178,7 @@ class ClusterNodes(Part):
     ) -> HttpAnswer:
         try:
             return await line.exchange(method, path, headers, body)
-        except BaseException:  # A cancelled question too: its answer would be taken for the next one's.
+        except BaseException:  # Also when cancelled: the late answer would be read as that of the next request.
             line.close()
             raise
 
@@ -188,11 +190,11 @@ class ClusterNodes(Part):
         return answer
 
     async def _connect(self, member: Member) -> Connection:
-        """By the first of its addresses that answers. Its certificate is for the first one."""
+        """Connect to the first address of `member` that answers. Its certificate always names its first address."""
         if member == self._config.me:
             return await asyncio.open_unix_connection(str(self._config.api_socket))
         failed: OSError = OSError("it has no address")
-        # While keys change it must be our own address of that network: see `may_administer`.
+        # While keys change, the peer accepts orders only from members' addresses (`may_administer`): bind to ours.
         known = self._config.me.addresses if len(self._ring.keys) > 1 else ()
         for number, address in enumerate(member.addresses):
             try:
@@ -204,7 +206,7 @@ class ClusterNodes(Part):
                         server_hostname=str(member.addresses[0]),
                         local_addr=(str(known[number]), 0) if number < len(known) else None,
                     )
-            except OSError as error:  # TimeoutError is one, too
+            except OSError as error:  # includes TimeoutError
                 failed = error
         raise failed if str(failed) else OSError(f"{member.addresses[0]} is silent")
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the cluster's files alike on all servers: carries out orders to change them, and fetches what it missed.
+"""Keeps the cluster's files alike on all servers: carries out orders to change them, and fetches missed changes.
 
-A change is checked on every server that can be reached, then given to all of them. Each reads it as after `farmctl
-reload`, so it comes into force by a view once all members have it. Who was away asks the others when farmd starts, and
-owns nothing until it has what is in force.
+A change is first checked on every server that can be reached, then given to all of them. Each server reads it as after
+`farmctl reload`: a view puts it in force once all members have it. A server that was away asks the others when its
+farmd starts. It owns no buckets until it has the configuration that is in force.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from farmd.revisions.revision import Revision, RevisionRank, later
 LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
 """What servers ask each other."""
 _ASK_S = 10.0
-"""Between two questions whether another server has something newer."""
+"""Seconds between asking another server whether it has a newer revision."""
 _SOON_S = 0.1
 _REKEYING_NS = 25_000_000_000
-"""So long may servers have other keys while new ones spread: one that stood still asks again some seconds later."""
+"""How long servers may have different keys while new keys spread. A server that was stalled needs seconds to ask."""
 _TRIES, _RETRY_S = 10, 1.0
 _OTHER_ADDRESS = 64
-"""OpenSSL: the certificate is of the right authority, and for another server's address."""
+"""OpenSSL's error code for a certificate that has the right authority but names another address."""
 _AWAY = (PeerError, DaemonUnreachable, TimedOut)
 
 AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
-"""POST to a path of another server's API, and the data of its answer. Raises any FarmError, one of `_AWAY` if it is."""
+"""POSTs to another server's API and returns the answer's data. Raises FarmError; one of `_AWAY` if it is away."""
 
 MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
-"""From the newest revision to the files of the next one, and what is changed, in words. May raise any FarmError."""
+"""Takes the newest revision; returns the next revision's files and the change in words. May raise any FarmError."""
 
 
 class Changed(NamedTuple):
@@ -61,7 +61,7 @@ class Changed(NamedTuple):
     old: Revision
     new: Revision
     later: Sequence[str]
-    """Servers that could not be reached, and will fetch it."""
+    """Servers that could not be reached. They fetch the revision later."""
 
 
 class MirrorContent(NamedTuple):
@@ -71,7 +71,7 @@ class MirrorContent(NamedTuple):
     node: str
 
     def on(self, member: Member) -> str:
-        """The module, if that is the server."""
+        """The module's name if `member` has the first content, else ""."""
         return self.module if member.name == self.node else ""
 
 
@@ -79,7 +79,7 @@ NO_CONTENT = MirrorContent("", "")
 
 
 class ConfigurationKeeper:
-    """This server's part in it. Its methods may raise any FarmError; then nothing has changed."""
+    """Makes and takes revisions on this server. If a method raises a FarmError, nothing has changed."""
 
     def __init__(
         self,
@@ -90,7 +90,10 @@ class ConfigurationKeeper:
         ask: AskServer,
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
     ) -> None:
-        """`examine`: why this host could not serve by a configuration. True: only what keeps farmd from starting."""
+        """`examine` lists why this host could not serve with a configuration.
+
+        If its second argument is True, it lists only what keeps farmd from starting.
+        """
         self.farm_toml = farm_toml
         self.archive = RevisionArchive(state_dir)
         self._state_dir = state_dir
@@ -100,12 +103,13 @@ class ConfigurationKeeper:
         self._examine = examine
         self._lock = ChangeLock()
         self.exclusion = ""
-        """Why another server does not take this one for a member; "" if none says so."""
+        """Why another server does not accept this server as a member; "" if no server has refused it."""
         self._strange_ns = 0
-        """Since when every server that answered has had other keys than this one; 0: they are the same."""
+        """Since when every server that answered has had other keys than this server; 0: the keys are the same."""
         self.misnamed = Counter[str]()
-        """How often in turn a server at a member's address had a certificate for another one. Once says nothing: it
-        makes a new one when its address has changed."""
+        """By member: how often in a row the server at its address showed a certificate for another address. Once means
+        nothing: a server whose address has changed renews its certificate.
+        """
         self._unfit: RevisionRank | None = None
         """A revision that this server cannot use."""
         self._one_at_a_time = asyncio.Lock()
@@ -117,12 +121,12 @@ class ConfigurationKeeper:
         return config, folder.read(config)
 
     def newest(self) -> Revision:
-        """What this server uses; number 0 if nothing was ever applied."""
+        """The newest revision on this server; number 0 if nothing was ever applied."""
         known = self.archive.newest()
         return _revision_zero(self.here()[1]) if known is None else known.revision
 
     def newest_config(self) -> FarmConfig:
-        """The same as this server reads it. An edit of farm.toml that nobody has applied is not in it."""
+        """The newest revision, parsed for this server. It lacks edits of farm.toml that were not applied."""
         return folder.check(self.newest().files, self.farm_toml)
 
     # -- orders of people -----------------------------------------------------------------------------------------
@@ -130,14 +134,14 @@ class ConfigurationKeeper:
     async def change(
         self, make: MakeFiles, by: str, *, alone: bool = False, confirm_s: int = 0, content: MirrorContent = NO_CONTENT
     ) -> Changed:
-        """Make the next revision, everywhere, of what `make` makes of the newest one.
+        """Make the next revision on all servers. `make` derives its files from the newest revision.
 
         Refused if another server has something newer, or without a majority unless `alone`.
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
             old = await asyncio.to_thread(self.newest)
-            # Not before we are alone: while files are put in their place, some are old and some new.
+            # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
             files, why = await asyncio.to_thread(make, old)
             if old.number and old.files == files and not old.confirm_s:
                 if is_late:
@@ -149,7 +153,7 @@ class ConfigurationKeeper:
             before = await asyncio.to_thread(folder.check, old.files, self.farm_toml)
             check_change(before, after)
             await try_store(before, after, files)
-            # Who gets another address still has the old one, and can say that the new one is a typing error.
+            # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
             asked = [one for one in before.members if one.id in {member.id for member in after.members}]
             if not alone:
                 check_members(before, after)
@@ -158,7 +162,7 @@ class ConfigurationKeeper:
                 for _ in range(0 if alone else _TRIES):
                     if has_majority(before.voters, agreed):
                         break
-                    await asyncio.sleep(_RETRY_S)  # Their farmd may start again after the last change.
+                    await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
                     away = [member for member in asked if member.id not in agreed]
                     agreed |= await self._get_locks(away, after.me.id, old, new)
                 check_majority(before.voters, agreed, alone)
@@ -178,7 +182,10 @@ class ConfigurationKeeper:
     # -- what other servers ask -----------------------------------------------------------------------------------
 
     async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool) -> None:
-        """May another server make `new`? Raises what speaks against it: a newer revision, or a mistake in the files."""
+        """Grant another server the lock for making `new`; with `ends`, release that lock.
+
+        Raises a FarmError if this server has a newer revision, or finds a mistake in the files.
+        """
         if ends:
             self._lock.release(new.rank)
             return
@@ -192,10 +199,11 @@ class ConfigurationKeeper:
             raise
 
     async def take(self, new: Revision, *, needs_lock: bool = False, begins: str = "") -> None:
-        """Use `new` from now on. Refused if this server has something newer.
+        """Use `new` from now on. Refused if this server has a newer revision.
 
-        `needs_lock`: it is just being made, so the server that makes it must still have the lock here.
-        `begins`: a module of it whose new mirror begins with this server's files.
+        `needs_lock`: `new` is being made right now, so the server that makes it must still hold the lock here.
+
+        `begins`: a module whose new mirror begins with this server's files.
         """
         async with self._one_at_a_time:
             newest = await asyncio.to_thread(self.newest)
@@ -228,19 +236,19 @@ class ConfigurationKeeper:
         self._reload()
 
     async def catch_up(self, others: Sequence[Member]) -> None:
-        """Fetch what this server missed while it was away. Also all that is done by a farmd that cannot start."""
+        """Fetch what this server missed while it was away. A farmd that cannot start still does this."""
         await asyncio.to_thread(self._begin)
         await asyncio.gather(*map(self._fetch, others))
         await self.take_back_unconfirmed()
 
     async def take_back_unconfirmed(self) -> None:
-        """If nobody has confirmed the newest revision in time, go back to the one that it follows."""
+        """If the newest revision was not confirmed in time, go back to the revision before it."""
         left_s = await asyncio.to_thread(self.confirm_left_s)
         if left_s is None or left_s > 0:
             return
         newest = self.newest()
         before = next((one.revision for one in self.archive.all() if one.revision.rank.digest == newest.follows), None)
-        if before is not None:  # Else this server was away when that one was made, and another server takes this back.
+        if before is not None:  # Otherwise this server missed that revision, and another server goes back to it.
             with suppress(FarmError):
                 await self.take(newest.taken_back(before))
 
@@ -252,7 +260,7 @@ class ConfigurationKeeper:
         return known.since_s + known.revision.confirm_s - time.time()
 
     async def _fetch(self, member: Member) -> None:
-        with suppress(FarmError, LookupError, TypeError, ValueError):  # Away, or of another version: ask again later.
+        with suppress(FarmError, LookupError, TypeError, ValueError):  # The peer is away or has another version.
             newest = await asyncio.to_thread(self.newest)
             try:
                 answer = await self.ask(member, NEWEST, {"place": list(newest.rank)})
@@ -277,7 +285,7 @@ class ConfigurationKeeper:
             me = (await asyncio.to_thread(self.here))[0].me.name
             if not farmtext.has_member(new.files.farm_toml, me):
                 self.exclusion = f"revision {new.number} of the configuration has no member {me}"
-            if self._unfit != new.rank:  # Once is enough: we ask again and again.
+            if self._unfit != new.rank:  # Log it once, though the same revision is fetched again and again.
                 self._unfit = new.rank
                 text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
                 self._tell("configuration.rejected", text)
@@ -285,7 +293,11 @@ class ConfigurationKeeper:
     # -- how it is done -------------------------------------------------------------------------------------------
 
     async def _get_locks(self, members: Sequence[Member], me: NodeId, old: Revision, new: Revision) -> set[NodeId]:
-        """The servers that agree. Asks one at a time until one does, so that one of two changes wins; then all."""
+        """Get the lock from `members`, and return the servers that granted it.
+
+        Servers are asked in the order of their ids until one grants it, then the rest at once. So of two simultaneous
+        changes, one wins.
+        """
         agreed: set[NodeId] = set()
         question = {"revision": new.pack(), "based_on": list(old.rank), "ends": False}
 
@@ -314,11 +326,11 @@ class ConfigurationKeeper:
             await self.ask(member, LOCK, question)
         except _AWAY:
             raise
-        except FarmError as error:  # People must know where to mend it.
+        except FarmError as error:  # Add the server's name, so that people know where to fix it.
             raise error_of(error.code, f"{member.name}: {error.subject}", error.cause, error.next_step) from error
 
     async def _release_locks(self, members: Sequence[Member], new: Revision) -> None:
-        """Also on servers that did not answer: they may have granted it. A lock that is not released runs out."""
+        """Release the lock on all `members`: a silent server may have granted it. A lock not released runs out."""
         self._lock.release(new.rank)
         question = {"revision": new.pack(), "based_on": list(new.rank), "ends": True}
         await asyncio.gather(*(self.ask(member, LOCK, question) for member in members), return_exceptions=True)
@@ -330,10 +342,10 @@ class ConfigurationKeeper:
         return False
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
-        """Raises any FarmError if this server could not go by `files`.
+        """Raises a FarmError if this server could not use `files`.
 
-        What it lacks already is not this change's doing: it must not keep people from changing anything. `is_agreed`:
-        the others go by them already, so this server does, too, if it can.
+        Faults that the newest revision has, too, are ignored: they would block every change. `is_agreed`: the other
+        servers use `files` already, so only faults that keep farmd from starting count.
         """
         config = folder.check(files, self.farm_toml)
         if found := self._examine(config, is_agreed):
@@ -346,25 +358,25 @@ class ConfigurationKeeper:
         return config
 
     def _begin(self) -> None:
-        """Until a change is applied, edits are found by comparing with what is here at the start."""
+        """Archive the present files as revision 0, so that edits can be found before any change was applied."""
         if self.newest().number == 0:
             zero = _revision_zero(self.here()[1])
             self.archive.add(zero)
-            self.archive.set_installed(zero)  # Or the next start would put it in the place of an edit.
+            self.archive.set_installed(zero)  # Otherwise the next start would install it over an edit.
 
     def _install(self) -> bool:
-        """Put the newest revision in its place; whether it was not there yet."""
+        """Install the files of the newest revision. Returns False if they were installed already."""
         return folder.finish(self.farm_toml, self.archive, partial(self._tell, "configuration.edited"))
 
     def _take(self, new: Revision, begins: str = "") -> None:
-        """On the disk first, then in its place: `folder.finish` does the rest after a loss of power."""
+        """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""
         if self.archive.newest() is None:
             self._begin()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
             self.archive.add(new)
             self._install()
             if f"{begins}/module.toml" in new.files.modules:
-                # Not before: a change that failed must not choose the files of a later one.
+                # Write the mark last: the mark of a failed change would choose the first content for a later change.
                 mark = self._state_dir / "modules" / begins / memory.FIRST
                 mark.parent.mkdir(parents=True, exist_ok=True)
                 replace_file(mark, b"")
@@ -374,7 +386,7 @@ class ConfigurationKeeper:
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if so many voters are taken out at once that those who stay are no majority of today's."""
+    """Refused if the change removes so many voters that the remaining voters are no majority of the present ones."""
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
@@ -384,7 +396,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def _check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
-    """Refused if that server would not learn it: the application there would stand still until somebody says so."""
+    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
     module, node = content
     pair = next((one.pair for one in after.modules if one.name == module), None)
     if module and (pair is None or node not in pair.nodes):

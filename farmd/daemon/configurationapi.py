@@ -38,9 +38,9 @@ from farmd.revisions.revision import Revision, RevisionRank
 
 _MOST_BYTES = 1 << 20
 _CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
-"""What one call can change: one of these. Without any, the files on that server come into force."""
+"""One call may give one of these. If it gives none, the files on this server's disk are applied."""
 _OF_MODULE = ("module_toml", "package", "macros")
-"""What a module shall be, besides its name: its text, or a packed one. Without any it is removed."""
+"""Fields that give a module's content: its text, or a package. Without any of them the module is removed."""
 _CONTENT = ("data_of", "data_on")
 """A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
 _MODULE = "/module.toml"
@@ -68,7 +68,7 @@ class ConfigurationApi(Part):
         self._config = config
         self._is_in_force = is_in_force
         self._former: list[str] = []
-        """They are out and still know the keys: by an edit of farm.toml, or as `farmctl remove` was cut short."""
+        """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
         self._began_with = keeper.newest().rank
 
     async def run(self) -> None:
@@ -78,7 +78,7 @@ class ConfigurationApi(Part):
         await self._keeper.watch([member for member in self._config.members if member != self._config.me])
 
     async def show(self) -> PartStatus:
-        """Nothing, unless a change is about to end by itself, or a former member could still speak as one."""
+        """Problems: a server is shut out or misnamed, a former member knows the keys, a change awaits confirmation."""
         problems = []
         if self._keeper.exclusion:
             text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
@@ -110,7 +110,7 @@ class ConfigurationApi(Part):
 
     async def _current(self, _: Request) -> Mapping[str, Any]:
         newest = await asyncio.to_thread(self._keeper.newest)
-        # After a change the next daemon knows: this one uses what it has read.
+        # Only the daemon that starts after a change knows whether that change is in force.
         is_in_force = newest.rank == self._began_with and self._is_in_force
         known = {"revision": newest.summary(), "farm_toml": newest.files.farm_toml, "is_in_force": is_in_force}
         texts = {path.rpartition("/")[0]: file for path, file in newest.files.modules.items() if path.endswith(_MODULE)}
@@ -119,7 +119,7 @@ class ConfigurationApi(Part):
         return known | {"former": self._former, "modules": modules, "is_settled": is_settled}
 
     def _is_settled(self) -> bool:
-        """This server needs the vote of no former member."""
+        """Whether the voters' roll on this server is free of former members."""
         roll = ConfigStore(self._config.state_dir).roll()
         return roll is None or read_roll(roll).voters <= self._config.voters
 
@@ -152,7 +152,7 @@ class ConfigurationApi(Part):
         changes = ""
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
-            # Now, as farmd starts again right after the change. On a busy server that would cut the answer off.
+            # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes
             files, why = self._proposed(body, old)
             changes = self._changes(old.files, files) if files != old.files else ""
@@ -199,13 +199,13 @@ class ConfigurationApi(Part):
         return text
 
     def _proposed(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
-        """`_wanted`; refused if another host has an address that shall be a VIP from now on."""
+        """As `_wanted`, but refused if another host has an address that would become a VIP."""
         files, why = self._wanted(body, newest)
         after, before = (folder.check(one, self._keeper.farm_toml) for one in (files, newest.files))
         new = tuple(vip for vip in after.vips if vip not in before.vips)
         found: dict[Address, set[bytes]] = {}
         if new and after.filters:
-            with suppress(KernelError):  # What cannot be asked now is told by `farmctl status` later.
+            with suppress(KernelError):  # If the network cannot be asked now, `farmctl status` reports a rival later.
                 links = interfaces.facts(interfaces.for_clients(after))
                 found = claims.rivals(replace(after, vips=new), links)
         for vip, macs in found.items():
@@ -215,7 +215,10 @@ class ConfigurationApi(Part):
         return files, why
 
     def _wanted(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
-        """`based_on` is the revision that the person saw: nobody overwrites what he has not seen."""
+        """The files that `body` asks for, and the change in words.
+
+        `based_on` is the revision that the caller saw. If there is a newer one, the change is refused.
+        """
         if body.optional("based_on", int) not in (None, newest.number):
             raise overtaken(newest)
         files = newest.files
@@ -225,13 +228,13 @@ class ConfigurationApi(Part):
                 if (text := body.optional("farm_toml", str)) is None:
                     edited, changed = self._keeper.here()
                     check_interfaces(edited, self._config)
-                else:  # The file here may have a mistake that this text mends.
+                else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
                     changed = replace(folder.read(self._config), farm_toml=shared(text))
                 return changed, summary(files, changed) or "nothing is changed"
             case ["revision"]:
                 number = body.value("revision", int)
                 earlier = files.with_those_of(self._keeper.archive.find(number).files)
-                # Servers joined and left by orders of their own: nobody is thrown out by going back.
+                # Keep today's members: a rollback must not add or remove a server.
                 back = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
                 modules = _without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
                 return replace(earlier, farm_toml=back, modules=modules), f"back to revision {number}"
@@ -289,7 +292,7 @@ class ConfigurationApi(Part):
         return Operation(accepted=True, text=f"this server uses revision {new.number}")
 
     async def _newest(self, request: Request) -> Mapping[str, Any]:
-        """Ours, if the other server has an older one."""
+        """This server's newest revision, if the asking server has an older one."""
         body = await Body.read(request, {"place"})
         newest = await asyncio.to_thread(self._keeper.newest)
         return {"revision": newest.pack() if newest.rank > _rank(body.value("place", list)) else ""}
@@ -298,7 +301,7 @@ class ConfigurationApi(Part):
 def _with_module(
     files: ClusterFiles, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
 ) -> tuple[ClusterFiles, str]:
-    """With the files that were `packed`, or with `text` as its module.toml; without either the module is out."""
+    """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
     check_name(module)
     others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}
     if packed is not None:
@@ -313,7 +316,7 @@ def _with_module(
 
 
 def _make_folder(place: str) -> None:
-    """Only now: later a folder that is missing means that the disk is."""
+    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
     if place.startswith("file:"):
         with writing(place, "Mount it, or name another folder"):
             Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)

@@ -27,7 +27,7 @@ from farmd.model.view import NO_BALLOT, View
 FINE_S, COARSE_S = 900, 21600
 _STEP = 10
 _RESTART_S = 60
-"""So long after its last number a series goes on: farmd starts anew for each configuration and version."""
+"""A series is continued if it was saved less than this long ago: farmd restarts for each change and upgrade."""
 
 NodeNumbers = Mapping[str, int]
 """Numbers by node; without the nodes that did not answer."""
@@ -42,14 +42,14 @@ class NodeSeries:
         self._count = 0
 
     def add(self, now: NodeNumbers) -> None:
-        """A second has passed. What is kept for long are the greatest numbers of each ten seconds."""
+        """Add the numbers of one second. The long series keeps the maximum of each ten seconds."""
         self._fine.append(now)
         self._count += 1
         if self._count % _STEP == 0:
             self._coarse.append(_greatest(list(self._fine)[-_STEP:]))
 
     def points(self, seconds: int, count: int) -> tuple[list[NodeNumbers], int]:
-        """The last `seconds` in `count` numbers at most, oldest first: each stretch's greatest, and its seconds."""
+        """The last `seconds` as at most `count` points, oldest first, and the seconds per point. Points are maxima."""
         is_fine = seconds <= FINE_S
         found = list(self._fine if is_fine else self._coarse)[-(seconds if is_fine else seconds // _STEP) :]
         width = max(1, -(-len(found) // count))
@@ -57,11 +57,11 @@ class NodeSeries:
         return points, width if is_fine else width * _STEP
 
     def packed(self) -> list[list[tuple[int, NodeNumbers]]]:
-        """Everything, for `unpack`: each moment with how often it follows itself, since shares seldom change."""
+        """Both series for `unpack`, run-length encoded because shares seldom change."""
         return [[(len(list(same)), one) for one, same in groupby(kept)] for kept in (self._fine, self._coarse)]
 
     def unpack(self, told: Sequence[Sequence[tuple[int, NodeNumbers]]]) -> None:
-        """Go on where another series has ended."""
+        """Continue the series that `packed` returned."""
         for kept, runs in zip((self._fine, self._coarse), told, strict=True):
             for count, one in runs:
                 kept.extend([one] * count)
@@ -69,7 +69,7 @@ class NodeSeries:
 
 def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
     if all(moment is moments[0] for moment in moments):
-        return moments[0]  # Shares seldom change, and a large farm has many.
+        return moments[0]  # Reuse the object to save memory: shares seldom change, and a large farm has many.
     names = {name for moment in moments for name in moment}
     return {name: max(moment.get(name, 0) for moment in moments) for name in sorted(names)}
 
@@ -95,7 +95,7 @@ class ConnectionHistory(Part):
         self._ballot = NO_BALLOT
 
     async def run(self) -> None:
-        """Note every second what heartbeats say, and leave it to the next farmd."""
+        """Note every second what heartbeats say. At the end, save the series for the next farmd."""
         try:
             while True:
                 with suppress(FarmError):
@@ -106,7 +106,7 @@ class ConnectionHistory(Part):
                 self._file.write_text(json.dumps([self._connections.packed(), self._shares.packed()]))
 
     def _note(self, report: EngineReport) -> None:
-        # Nobody serves those of a silent node.
+        # A silent node counts as having no connections.
         counts = ((peer.id, 0 if peer.state in SILENT else peer.connections) for peer in report.peers)
         found = ((self._names.get(node), count) for node, count in counts)
         self._connections.add({name: count for name, count in found if name is not None and count is not None})

@@ -22,7 +22,7 @@ class Census:
     established: int
     """Connections to VIPs whose packets are accepted here, without those in TIME-WAIT."""
     held: int
-    """Those of them whose bucket has moved to another node: what a drain waits for."""
+    """The established connections whose bucket has moved to another node. A drain waits for them."""
     forgettable: tuple[int, ...]
     """By group: held buckets without any connection left, as a plane."""
     whole: bool = True
@@ -41,14 +41,13 @@ def take_census(
 ) -> Census:
     """Place every socket in its bucket and compare that with the planes.
 
-    `sessions`: group and bucket of each UDP session that was heard lately. `heard_all`: buckets moved so long ago that
-    this is every session; until then none of their buckets is forgettable.
+    `sessions`: group and bucket of each UDP session that was heard lately. `heard_all`: the buckets moved so long ago
+    that `sessions` is complete. Until then, no bucket of a group with sessions is forgettable. `sockets` are TCP only,
+    so the last argument of `bucket_of` is always a port.
 
-    Sockets of TCP only: there `bucket_of`'s last argument is a port, since `packet-id` is for UDP.
-
-    A socket in TIME-WAIT keeps no bucket. Its client can at most repeat its FIN, and to be reset then harms nobody. But
-    a bucket that is held is `fresh` at its owner, which leaves unknown segments unanswered: clients of a node that died
-    would wait instead of being reset.
+    A socket in TIME-WAIT keeps no bucket: its client can only repeat its FIN, and a reset then does no harm. Holding
+    the bucket would do harm. It would stay `fresh` at its owner, which then leaves unknown segments unanswered. Clients
+    of a dead node would wait instead of getting a reset.
     """
     book = RuleBook(rules)
     needed = [0] * len(planes)
@@ -60,7 +59,7 @@ def take_census(
             continue
         bit = 1 << bucket_of(key, rule.affinity, socket.client, socket.cport)
         if not claims[rule.group] & bit:
-            continue  # Another node took its bucket over and reset the client, as this one was lost for a while.
+            continue  # While this node was lost, another node took the bucket over and reset the client.
         needed[rule.group] |= bit
         established += 1
         held += bool(planes[rule.group].held & bit)
@@ -78,7 +77,7 @@ def take_census(
 
 
 def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], planes: Sequence[Planes]) -> Census:
-    """The same where a balancer outside places connections: buckets say nothing about them, so none is kept for any.
+    """The census where an outside balancer places connections. Buckets mean nothing there, so all are forgettable.
 
     A connection counts by its port alone, because the balancer may have rewritten the VIP to an address of the node.
     """

@@ -23,7 +23,7 @@ _ROLES = {
 
 
 def promote_order(name: str, accept: str = "") -> str:
-    """farmctl's order for that."""
+    """The farmctl command that promotes this mirror."""
     return f"`farmctl module prim {name}{f' --accept {accept}' if accept else ''}`"
 
 
@@ -36,7 +36,7 @@ def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:
 
 
 def way_round(name: str, refusal: FarmError) -> str:
-    """What people can do so that this mirror is promoted all the same."""
+    """The next step that promotes this mirror despite `refusal`; "" if the refusal cannot be overridden."""
     step = refusal.next_step.removesuffix(option_to(refusal.accept))
     return f"{step}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
 
@@ -73,7 +73,7 @@ def _way_out(status: Mapping[str, Any]) -> str:
         return "Mend that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
-    can_go_back = status.get("can_go_back", "--accept stale" in status.get("why", ""))  # An agent of 7040b35e.
+    can_go_back = status.get("can_go_back", "--accept stale" in status.get("why", ""))  # Older agents lack the key.
     accept, loss = ("stale", "") if can_go_back else ("inconsistent", ", though its files are of two times")
     last = f"Only if that is lost for good, run {promote_order(status['name'], accept)}{loss}"
     return f"Start the other server: this copy waits for it. {last}"

@@ -12,7 +12,7 @@ from farmd.model.answers import DecisionData, EventData
 from farmd.stories.book import MIRROR_ENDS, TROUBLES
 
 _DECISIONS = 50
-"""At most so many of each module."""
+"""How many decisions are kept for each module."""
 
 
 class DecisionLog:

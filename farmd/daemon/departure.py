@@ -20,16 +20,17 @@ from farmd.modules.memory import boot_id
 
 _LOOK_S = 0.25
 _MARK = "departs"
-"""In the state folder: a file that is there while this node is drained only because it is to leave. It says in which
-boot of the server that is, and until when in CLOCK_BOOTTIME nanoseconds."""
+"""A file in the state folder. It exists while this node is drained only in order to leave. It holds the server's boot
+id and the deadline in CLOCK_BOOTTIME nanoseconds.
+"""
 _RESTART_S = 30.0
-"""A farmd that ended so long ago, or longer, was not interrupted: people start it so that its node comes back."""
+"""A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_S = 20.0
-"""A database has so long to go to its other node, also if the order was to leave at once."""
+"""Seconds that a module gets to move to another node, even if the order was to leave at once."""
 
 
 def mark_of(config: FarmConfig) -> Path:
-    """A farmd that finds this file at its start was interrupted. Unless it goes on, nobody wants its node drained."""
+    """The file that shows an interrupted departure. If the departure is not resumed, the drain must be ended."""
     return config.state_dir / _MARK
 
 
@@ -44,7 +45,7 @@ def left_s(config: FarmConfig) -> float | None:
 
 
 class Departure:
-    """One node's way out. Asked again, it begins anew with the new time."""
+    """Takes this node out of the farm. A second order replaces the first order's deadline."""
 
     def __init__(
         self,
@@ -61,7 +62,7 @@ class Departure:
         self._tell = tell
         self._task: asyncio.Task[None] | None = None
         self._drained_by_us = False
-        """Nobody else wanted this node drained, so it is not to be when it comes back."""
+        """The node was drained only for this departure, so it must not be drained when it comes back."""
         self._until_ns = 0
 
     def begin(self, within_s: float) -> None:
@@ -71,7 +72,7 @@ class Departure:
         self._task = asyncio.create_task(self._go(within_s), name="departure")
 
     def go_on(self) -> None:
-        """Leave, if that is what farmd did when it was started again."""
+        """Resume a departure that a restart of farmd interrupted."""
         if (rest_s := left_s(self._config)) is not None:
             self._drained_by_us = True
             self.begin(rest_s)
@@ -101,12 +102,12 @@ class Departure:
             if self._me not in report.view.drained:
                 others = report.view.members - {self._me}
                 if others and others <= report.view.drained:
-                    return True  # They serve as soon as this node has left; while it drained, nobody would.
+                    return True  # The drained nodes serve once this node has left. While it drained, no node would.
                 self._drained_by_us = True
                 with suppress(OSError):
                     await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}".encode())
                 await self._engine.ask("request", kind="drain", member=self._me)
                 return False
         except FarmError:
-            return False  # An engine that died is replaced.
+            return False  # The engine died; the supervisor replaces it.
         return any(peer.id == self._me and peer.state is MemberState.DRAINED for peer in report.peers)

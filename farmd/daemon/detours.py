@@ -20,11 +20,11 @@ from farmd.model.nodes import Role
 from farmd.modules.keeper import ModuleKeeper
 
 _LOOK_S, _AGAIN_S = 1.0, 20.0
-"""How often to see whether VIPs have another MAC address, and whether somebody has removed our routing rules."""
+"""Seconds between checks whether the VIPs have another MAC address, and whether our routing rules were removed."""
 
 
 class Detours:
-    """Knows which modules run on other servers, and has the kernel know it."""
+    """Tracks which modules run on other servers, and sets the kernel's routes to them."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Detours:
         filter_: Filter | None,
         tell: TellEvent,
     ) -> None:
-        """`names`: modules that run on one server at a time. What is not known of one yet is left as it is."""
+        """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
         self._config, self._engine, self._filter, self._tell = config, engine, filter_, tell
         groups = {group.index: group.name for group in config.groups}
         self._rules = {
@@ -47,13 +47,13 @@ class Detours:
         self._trouble = ""
 
     def place(self, name: str, is_here: bool) -> None:
-        """A module runs here, or is about to; or it does not."""
+        """Note whether a module runs on this node, or is about to."""
         if self._is_here.get(name) is not is_here:
             self._is_here[name] = is_here
             self._news.set()
 
     def watch(self, name: str, keeper: ModuleKeeper | None) -> None:
-        """Hear from a module's keeper whether it runs here. Without one it never does."""
+        """Follow a module's keeper to learn whether the module runs here. Without a keeper it never does."""
         if keeper is None:
             self.place(name, False)
             return
@@ -70,7 +70,7 @@ class Detours:
         self._news.set()
 
     async def run(self) -> None:
-        """Until cancelled; the kernel keeps what it has."""
+        """Keep the routes up to date until cancelled. They stay in the kernel afterwards."""
         done: object = None
         again_s = 0.0
         while self._rules or done is None:
@@ -94,10 +94,10 @@ class Detours:
         self._trouble = trouble
 
     async def _mac(self) -> bytes | None:
-        """Where the VIPs are, seen from here. In a directed farm any other node will do: it sends on."""
+        """The MAC address to which packets for VIPs are sent. In a directed farm any peer's will do: it forwards."""
         if self._config.delivery is not Delivery.DIRECTED or self._filter is None or not self._rules:
             return self._engine.vips_at
-        with suppress(FarmError):  # Without an engine the kernel keeps what it knows.
+        with suppress(FarmError):  # Without an engine the kernel keeps its present entry.
             view = (await self._engine.report()).view
             others = () if view is None else sorted(view.members - {self._config.me.id})
             return next((mac for node in others if (mac := self._filter.mac_of(node)) is not None), None)

@@ -22,7 +22,7 @@ _REMOVAL, _CHECKUP = "removal", "checkup"
 
 
 class Errands(Part):
-    """Begins them as processes of their own, and says how they go: farmd may start again several times meanwhile."""
+    """Starts errands as separate processes, because farmd may restart meanwhile, and shows their output."""
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
         self.name = "errands"
@@ -35,7 +35,7 @@ class Errands(Part):
         self._launcher = launcher
 
     async def _show(self, request: Request) -> Mapping[str, Any]:
-        """What the last one that was ordered here has said so far."""
+        """The output so far of the last errand of this kind on this server."""
         name = str(request.path_params["errand"])
         if name not in (_REMOVAL, _CHECKUP):
             raise NotFound(name, "there is no such errand", f"Ask for {_REMOVAL} or {_CHECKUP}")
@@ -49,7 +49,7 @@ class Errands(Part):
 
     async def _remove(self, request: Request) -> Operation:
         body, name = await Body.read(request, {"force", "alone"}), str(request.path_params["member"])
-        if not re.fullmatch(r"\w[\w.-]{0,63}", name):  # It is about to be a word of a command line.
+        if not re.fullmatch(r"\w[\w.-]{0,63}", name):  # The name goes into a command line.
             raise NotFound(f"node {name}", "the cluster has no such member", "See `farmctl status`")
         if name == self._config.me.name:
             raise Refused(f"node {name}", "a server cannot remove itself", "Open the console of another server")

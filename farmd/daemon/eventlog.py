@@ -31,7 +31,7 @@ KEEP = 4096
 _CURRENT = "events.jsonl"
 _PREVIOUS = "events.1.jsonl"
 _LAST_S = 5.0
-"""So long does the end of farmd wait for a slow disk."""
+"""How long farmd waits for a slow disk when it ends."""
 
 _log = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ class EventLog:
 
     @property
     def lost(self) -> bool:
-        """Whether events are in memory only, because the disk does not take them. It is tried again each time."""
+        """Whether events are in memory only, because the disk refuses them. Each call tries the disk again."""
         if self._lost:
             self._store()
         return self._lost or self._disk.is_behind
@@ -75,7 +75,7 @@ class EventLog:
     def append(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> EventData:
         """Log an event of type `kind` and wake all callers that wait for one. `data` holds plain JSON values.
 
-        What an order brings about at once has its giver's name there, as `by`.
+        An event that an order causes directly gets the name of the order's caller in `data`, as `by`.
         """
         if self._stored_id is None:
             self._store()  # The disk may know higher ids.
@@ -138,7 +138,7 @@ class EventLog:
                 waiter.set_result(None)
 
     def _store(self) -> None:
-        """Have what is in memory on disk, too, or soon."""
+        """Write the unsaved events to disk; in the background if the disk is slow."""
         if not self._closed:
             self._disk.do(self._write_out)
 
@@ -198,7 +198,7 @@ def _open(path: Path) -> int:
 
 
 def _read(path: Path) -> list[EventData]:
-    """The events in `path`; lines that are none are passed over."""
+    """The events in `path`; lines that cannot be parsed are skipped."""
     try:
         raw = path.read_bytes()
     except FileNotFoundError:

@@ -27,7 +27,7 @@ _ANY_PORT = 49152
 _ANY_ID = 0xFA12
 """Stands for the identification of a packet when the question named none."""
 _LOST_ID = 0xFA13
-"""... of a fragment whose first one is lost: another, because a probe may have shown the filter that one."""
+"""The same for a fragment whose first fragment is lost. It differs, because the filter may remember `_ANY_ID`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,9 +38,9 @@ class _Case:
     packet: PacketKind
     identification: int
     rule: Rule | None
-    """What it is steered by; None: by client-ip in group 0, or, if `lost`, not at all."""
+    """The rule that steers the packet. None: it is steered by client-ip in group 0, or not at all if `lost`."""
     lost: bool = False
-    """A fragment that nobody can place: its rules do not steer alike."""
+    """A fragment that cannot be steered: it has no ports, and the rules of its VIP steer differently."""
 
     @property
     def affinity(self) -> Affinity:
@@ -52,7 +52,7 @@ class _Case:
 
     @property
     def extra(self) -> int:
-        """What is hashed beside the address. An ICMP error tells no identification of the client's."""
+        """What is hashed beside the address. An ICMP error does not carry the identification of a client's packet."""
         if self.affinity is Affinity.PACKET_ID:
             return 0 if self.packet is PacketKind.ICMP_ERROR else self.identification
         return self.flow.port
@@ -119,7 +119,7 @@ def _case(config: FarmConfig, question: Question) -> _Case:
     flow = ProbeFlow(question.client, question.port if question.port is not None else _ANY_PORT, vip, vport, protocol)
     kind = question.packet
     if kind is PacketKind.FOLLOWING and protocol is Protocol.UDP:
-        kind = PacketKind.OPENING  # to the filter each datagram is a beginning
+        kind = PacketKind.OPENING  # the filter treats every datagram as an opening packet
     chosen = _LOST_ID if kind is PacketKind.LOST_FRAGMENT else _ANY_ID
     identification = question.identification if question.identification is not None else chosen
     if vip.version == 4 and identification >= 1 << 16:
@@ -131,7 +131,7 @@ def _case(config: FarmConfig, question: Question) -> _Case:
 
 
 def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
-    """The rule of the service in question, or of any; None for what is steered without one. Raises NotFound."""
+    """The rule that the question names, else the first that fits. None: no rule is needed. Raises NotFound."""
     if question.vip is None:
         fit = (rule for rule in config.rules if rule.vip.version == question.client.version)
         rule = next((rule for rule in fit if question.protocol in (None, rule.protocol)), None)
@@ -245,7 +245,7 @@ def _prove(
 
 
 def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
-    """The same in delivery `directed`, where what others drop goes on to the owner, or in transition to a holder."""
+    """The expected verdicts in delivery `directed`: the filter forwards to the owner or a holder what it would drop."""
     if Verdict.DROP not in expected:
         return expected
     if bits["fresh"] or bits["held"]:
@@ -254,7 +254,7 @@ def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) 
 
 
 def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
-    """What the filter may say. In transition a connection's packets go where its socket is, which we do not know."""
+    """The verdicts that the filter may give. While a bucket moves, they depend on sockets that we do not know."""
     moving = bits["fresh"] or bits["held"]
     if not lease_valid or case.lost:
         return (Verdict.DROP,)
@@ -263,5 +263,5 @@ def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict
     if case.packet in (PacketKind.FOLLOWING, PacketKind.ICMP_ERROR) and moving:
         return (Verdict.PASS, Verdict.DROP)
     if bits["held"] and case.flow.protocol is Protocol.TCP and case.packet is not PacketKind.ECHO:
-        return (Verdict.PASS, Verdict.DROP)  # a socket of just this connection takes its SYN too
+        return (Verdict.PASS, Verdict.DROP)  # a SYN also passes if this very connection has a socket here
     return (Verdict.PASS if bits["own"] else Verdict.DROP,)

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceFacts], current: FarmConfig) -> None:
     """Have this host ready for `newest`, which a view may put in force at any moment. Raises KernelError."""
     config = with_interfaces(newest.config)
-    with suppress(KernelError):  # It is told when it is in force.
+    with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
     filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips)
 
@@ -85,7 +85,7 @@ class LocalFarm:
         if config.me.role is Role.NODE:
             keeper = HostKeeper(config, self._hash_key, filter_, facts, self._engine, self._listeners, daemon.tell)
             keeper.follow = None if configs.current.config.interfaces else daemon.start_again
-            daemon.parts.insert(0, keeper)  # What clients feel is shown first.
+            daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
             daemon.add(self._census)
             daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
         daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
@@ -128,7 +128,7 @@ class LocalFarm:
             self._tell("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
 
     def stop_soon(self) -> None:
-        """This process ends and none follows at once: balancers are told to send nobody here."""
+        """farmd ends and is not restarted at once: tell balancers to send no clients here."""
         if self._health is not None:
             self._health.stop_soon()
 
@@ -144,18 +144,19 @@ class LocalFarm:
                 await metrics.stop()
 
     async def there(self) -> frozenset[NodeId]:
-        """The members that are in touch. If nobody can say who is, all of them."""
+        """The members that are not silent. All members if the engine does not answer."""
         members = frozenset(member.id for member in self._config.members)
         with suppress(FarmError):
             members -= {peer.id for peer in (await self._engine.report()).peers if peer.state in SILENT}
         return members
 
     def check(self, newest: KeyedConfig, there: Collection[NodeId] = ()) -> None:
-        """Refused if this farm cannot go over to `newest`, however it is done; or if that lacks one of those who are
-        `there`, unless it was found good before.
+        """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
+
+        Also refused if `newest` drops one of the live members `there`, unless `newest` was accepted earlier.
         """
         check_change(self._config, newest.config)
-        if there:  # Somebody has edited the file here.
+        if there:  # farm.toml was edited on this server.
             check_interfaces(newest.config, self._config)
         stay = {member.id for member in newest.config.members}
         gone = [member.name for member in self._config.members if member.id in there and member.id not in stay]
@@ -210,7 +211,7 @@ class LocalFarm:
             return None
 
     async def _serve_health(self) -> None:
-        """Answer load balancers if farm.toml says so; clients that come without one are served even if that fails."""
+        """Serve the health URLs if farm.toml asks for them. If that fails, the node still serves clients."""
         if self._config.health is None:
             drop_inherited()
             return
@@ -247,7 +248,7 @@ class LocalFarm:
         """A view says which configuration the farm uses. If that is our new farm.toml, start again with it."""
         configs = self._configs
         if config_id in (configs.current.id, configs.newest.id):
-            with suppress(OSError):  # Told at the start, when the texts could not be kept either.
+            with suppress(OSError):  # If the disk refuses, that was already reported at the start.
                 configs.store.put_in_force(config_id, configs.newest.id)
         if config_id == configs.newest.id != configs.current.id:
             self._daemon.start_again()

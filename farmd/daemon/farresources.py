@@ -29,24 +29,24 @@ def far_names(module: ModuleConfig) -> frozenset[str]:
 
 
 class FarResources:
-    """Asks for one module."""
+    """Collects the states of the far resources of one module, and tells them to its keeper."""
 
     def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, nodes: ClusterNodes) -> None:
         self._config, self._keeper, self._engine, self._nodes = config, keeper, engine, nodes
         self._names = far_names(keeper.config)
         self._known: frozenset[str] = frozenset(name for name in self._names if not name.endswith(("*", "?")))
-        """They are `unknown` while the other node is silent."""
+        """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
             found = await self.look()
-            if self._keeper.has_begun:  # Before it has found its application, the clients would be given away.
+            if self._keeper.has_begun:  # A keeper that has not found its application yet would give up the clients.
                 self._keeper.tell_far(found)
             await asyncio.sleep(to_next(_LOOK_S))
 
     async def look(self) -> dict[str, ResourceState]:
-        """How it is now."""
+        """The present state of each resource."""
         found = dict.fromkeys(sorted(self._known), ResourceState.UNKNOWN)
         with suppress(FarmError):
             if CLUSTER in self._names:

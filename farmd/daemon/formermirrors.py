@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Mirrors of modules that are out of the configuration. Their directories become ordinary ones, with their files.
 
-Who removes a module stops it first. If nobody has, as when a change takes itself back, its application goes on where it
-ran before: people were told that all is as it was.
+A person who removes a module stops it first. A module can also vanish while it runs, as when an unconfirmed change is
+taken back. Its application then goes on where it ran, because people were told that all is as it was before.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _STOP_S = 60.0
 
 
 class FormerMirrors:
-    """This server's."""
+    """Ends the former mirrors on this server."""
 
     def __init__(
         self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, tell: TellAbout
@@ -37,7 +37,7 @@ class FormerMirrors:
         self._told: set[str] = set()
 
     def names(self) -> list[str]:
-        """Mirrors of modules that were taken out. One whose folder is just missing may be back tomorrow."""
+        """Mirrors of modules that were removed. A module whose folder is merely missing does not count."""
         found = []
         for name in set(self._mirrors.kept(self._keys)).difference(self._known):
             with suppress(NotFound):
@@ -46,13 +46,13 @@ class FormerMirrors:
         return found
 
     async def drop(self) -> None:
-        """End all of them; those in which programs are at work when these have ended."""
+        """End all former mirrors. A mirror that programs still use is tried again until they have ended."""
         while left := self.names():
             for name in left:
                 try:
                     units = [] if name in self._told else await self._unstopped(name)
                 except TimedOut:
-                    continue  # Its mirror is busy: asked again soon.
+                    continue  # The mirror's agent is busy; ask again in the next round.
                 try:
                     await self._drop(name, units)
                 except FarmError as error:
@@ -65,7 +65,7 @@ class FormerMirrors:
     async def _unstopped(self, name: str) -> list[str]:
         """The services of a module that nobody has stopped, if this server was the one that ran it."""
         was = memory.load(self._folder / name)
-        if not (was.wanted or was.trouble):  # It may have failed as a module, and run well before.
+        if not (was.wanted or was.trouble):  # An application that failed as a module may have run well before.
             return []
         status = await self._mirrors.look(name)
         if status["role"] == "silent":

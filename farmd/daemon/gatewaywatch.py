@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the engine whether the gateway answers: of two nodes without a third, the one that reaches it serves on."""
+"""Tells the engine whether the gateway answers. In a farm of two without a third vote, that decides who serves."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class GatewayWatch(Part):
     def __init__(
         self, gateway: Address, facts: InterfaceFacts, config: FarmConfig, engine: EngineSupervisor, lockout: Lockout
     ) -> None:
-        """`facts` are those of the interface that it is asked by."""
+        """`facts` describe the interface through which the gateway is asked."""
         self.name = "gateway"
         self._question = gateway, facts, _EVERY_S, config.me.addresses[0], config.shared_mac
         self._engine, self._lockout = engine, lockout

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Should this node get new clients? What the health URLs say, from the engine's report. Pure.
 
-The answer is no unless everything that speaks for yes is known now: a balancer that hears nothing good must not send
-anything here.
+The answer is yes only if every condition is known to hold right now. In doubt, a balancer must send no clients here.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ class Health:
 
 
 def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
-    """The rules that a path asks about; None for a path that asks about nothing we know.
+    """The rules that a path asks about; None for an unknown path.
 
-    For the farm's own path these are all but those of modules that run on one node at a time: the others are fit, too.
+    `FARM_PATH` leaves out the rules of modules that run on one node at a time, because a standby node is healthy, too.
     """
     if path == FARM_PATH:
         return tuple(rule for rule in config.rules if rule.group in _shared(config))
@@ -50,7 +49,7 @@ def judge(
 ) -> Health:
     """Whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME).
 
-    All of the rules must be fit for it; without any rule it is the node that must.
+    The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
     """
     if why := _node_trouble(config, report, now_ns):
         return Health(False, why)
@@ -69,7 +68,7 @@ def _shared(config: FarmConfig) -> list[int]:
 
 
 def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
-    """The rules whose packets find nobody on this node."""
+    """The rules for which nothing listens on this node."""
     return tuple(
         rule
         for rule in rules
@@ -78,7 +77,7 @@ def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Liste
 
 
 def silence(config: ClusterConfig, rule: Rule) -> str:
-    """In words: nobody serves the rule."""
+    """The sentence that says that nothing listens for `rule`."""
     where = f"{rule.protocol} port{'s' * (len(rule.ports) > 1)} {rule.ports_text}"
     return f"rule {rule.name}: nothing on {config.me.name} listens on {where}"
 
@@ -111,7 +110,7 @@ def _node_trouble(config: ClusterConfig, report: EngineReport, now_ns: int) -> s
 
 def _share_trouble(config: FarmConfig, report: EngineReport, group: int) -> str:
     name = config.me.name
-    assert report.view is not None  # or there was trouble before
+    assert report.view is not None  # `_node_trouble` has checked that
     if report.view.weight(group, config.me.id) == 0:
         if config.me.id in report.view.drained:
             return f"{name} is drained"

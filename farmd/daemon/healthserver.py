@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """HTTP for load balancers: GET or HEAD of a health URL, one answer a connection, and nothing else.
 
-Whoever reaches the port may ask, so an answer is cheap (snapshots are shared), connections are few and short, and
-nothing secret is said. Without an engine that answers, the answer is no.
+Any host that reaches the port may ask. So answers are cheap (snapshots are shared), connections are few and short, and
+no answer holds a secret. If the engine does not answer, the node is reported as unhealthy.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from farmd.host.listeners import Listener
 
 LIMITS = ClientLimits()
 _REPORT_S = 0.1
-"""How long a report is shared. Its lease is compared with the clock each time, so it is never believed too long."""
+"""Seconds for which requests share a report. Each request still compares the report's lease with the clock."""
 _LISTENERS_S = 0.5
 _ENGINE_PATIENCE_S = 1.0
-"""For a daemon that has just started to find its engine, and for an engine to answer."""
+"""Seconds that a request waits until the engine is found and has answered."""
 _ENGINE_POLL_S = 0.02
 _SOCKET = "health"
-"""The listening socket's name, from a daemon that starts again to the one that it becomes."""
+"""The name under which a restarting daemon passes the listening socket to its successor."""
 
 
 class HealthChecks:
-    """What is known when a balancer asks."""
+    """Answers a balancer's question from the engine's report and the listening sockets."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class HealthChecks:
         return self._config.me.name
 
     async def of(self, path: str) -> Health | None:
-        """What a path stands for; None if it stands for nothing."""
+        """The health that `path` asks about; None for an unknown path."""
         rules = health.rules_at(path, self._config)
         if rules is None:
             return None
@@ -96,13 +96,13 @@ class HealthServer:
         self._server: HttpServer | None = None
 
     async def start(self) -> None:
-        """Listen. Raises KernelError: the address is not this host's, or somebody else listens there."""
+        """Listen. Raises KernelError if the address is not this host's, or another program listens there."""
         self._socket = _inherited(self._place) or listening_at(self._place.address, self._place.port, "health URLs")
         self._server = HttpServer(self._serve, self._socket, LIMITS)
         await self._server.start()
 
     def stop_soon(self) -> None:
-        """From now on nobody is sent here: this daemon ends, and none follows at once."""
+        """Report the node as unhealthy from now on: this daemon ends, and none follows at once."""
         self._checks.stopping = True
 
     async def close(self) -> None:
@@ -113,7 +113,7 @@ class HealthServer:
             self._socket.close()
 
     async def hand_over(self) -> None:
-        """Leave the socket to the program that this process becomes: requests wait there until it answers them."""
+        """Pass the socket to the restarted daemon. Requests queue up in it meanwhile."""
         if self._server is not None:
             await self._server.stop()
         if self._socket is not None:
@@ -141,7 +141,7 @@ class HealthServer:
 
 
 def _inherited(place: Listen) -> socket.socket | None:
-    """The socket that the last program of this process left, if it listens where we want to."""
+    """The socket that the daemon before the restart passed on, if it listens at `place`."""
     left = inherited(_SOCKET)
     if left is None or left.getsockname()[:2] == (str(place.address), place.port):
         return left
@@ -150,6 +150,6 @@ def _inherited(place: Listen) -> socket.socket | None:
 
 
 def drop_inherited() -> None:
-    """Close what the last program of this process left, if nobody wants it any more."""
+    """Close the socket that the daemon before the restart passed on."""
     if (left := inherited(_SOCKET)) is not None:
         left.close()

@@ -26,13 +26,13 @@ def hindrance_of(report: EngineReport, node: NodeId, group: int) -> Hindrance:
 
 
 def is_standby(config: FarmConfig, report: EngineReport, node: NodeId, group: int) -> bool:
-    """The group's module runs on one node at a time, and now on another one: here nothing has to listen."""
+    """Whether `node` is a standby: the group's module runs on one node at a time, and `node` has no clients."""
     has_clients = report.view is not None and report.view.weight(group, node) > 0
     return not has_clients and config.groups[group].name in config.single
 
 
 def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """What nobody listens for on this node, then the groups that other nodes cannot serve."""
+    """Problems: first the rules without a listener on this node, then the groups that other nodes cannot serve."""
     missing: dict[int, list[Rule]] = {}
     for rule in config.rules:
         if rule.index in report.missing and not is_standby(config, report, config.me.id, rule.group):
@@ -52,7 +52,7 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
             if member.id == config.me.id or said <= Hindrance.RECOVERING:
                 continue
             if serves and said is Hindrance.NO_LISTENER and group.index in missing:
-                continue  # As here.
+                continue  # This node lacks a listener, too, which is reported above.
             why = _WHY.get(said, "nothing listens there")
             what = f"{member.name} cannot serve new clients of group {group.name}: {why}"
             if serves and said is Hindrance.NO_LISTENER:
@@ -64,7 +64,7 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
 
 
 def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """Databases that run on two other servers, and now on none, though nobody stopped them there."""
+    """Modules of two other servers that neither of them serves. A module that is stopped on both is left out."""
     groups, view = {group.name: group.index for group in config.groups}, report.view
     if view is None or not report.started:
         return
@@ -98,7 +98,7 @@ def _waiting(config: FarmConfig, name: str, group: str) -> ProblemData:
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
-    """What a new client of `rule` lives through if its owner lacks a listener; "" if that is not known."""
+    """What happens to a new client of `rule` if `owner` lacks a listener; "" if that is not known."""
     if hindrance_of(report, owner, rule.group) is not Hindrance.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
@@ -107,9 +107,9 @@ def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId)
 
 
 def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
-    """Nobody listens for any of the group's rules, on any node that has its clients.
+    """Whether none of the group's rules has a listener on any node that serves the group.
 
-    Nodes serve together only if all lack equally much. So if this one lacks all, the others have nothing of it either.
+    Nodes serve together only if they lack equally much. So if this node lacks all listeners, the other nodes do, too.
     """
     serving = _serving(config, report, group)
     lack = {hindrance_of(report, member.id, group) for member in serving}
@@ -118,7 +118,7 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
 
 
 def _dead(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]) -> ProblemData:
-    """Nobody listens on this node for these rules of one group."""
+    """The problem that nothing listens on this node for `rules`, which belong to one group."""
     group, what = rules[0].group, f"nothing listens on {named(rules)}"
     since = f"since {utc_of_boot_ns(min(report.missing[rule.index] for rule in rules))[11:19]} UTC"
     if not _is_dead(config, report, group):
@@ -133,7 +133,7 @@ def _serving(config: FarmConfig, report: EngineReport, group: int) -> Sequence[M
 
 
 def _problem(config: FarmConfig, report: EngineReport, group: int, what: str, next_step: str) -> ProblemData:
-    """Who serves the clients now; or that no node can serve all rules of the group."""
+    """The problem `what`, plus which nodes serve the clients now, or that no node can serve the whole group."""
     name, serving = config.groups[group].name, _serving(config, report, group)
     able = [member.name for member in serving if hindrance_of(report, member.id, group) <= Hindrance.RECOVERING]
     if able:

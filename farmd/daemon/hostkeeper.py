@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps this server as its farm needs it: filter, VIPs, virtual MAC.
 
-Others change a host too: NetworkManager takes the VIPs off lo, netplan makes an interface again, a bond gets another
-MAC address. farmd looks each second, and at once when the kernel tells of a change. What it can mend it mends; for as
-long as it cannot, this node hands its buckets over.
+Other programs change a host, too: NetworkManager takes the VIPs off lo, netplan makes an interface again, a bond gets
+another MAC address. farmd checks each second, and at once when the kernel reports a change. It repairs what it can.
+While a repair fails, this node hands its buckets over.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
 _LOOK_S = 1.0
 _TRIES = 3
-"""In one look: a program that removes one VIP removes the next one a moment later."""
+"""Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
 _DEAF = "frames for the virtual MAC do not reach this node: a host has sent from it, or the switch does not flood"
 _SHOWN_S = 300.0
-"""How long after its last frame a host that has the virtual MAC is a problem: an idle one asks that rarely."""
+"""Seconds for which a host that sent from the virtual MAC stays a problem. An idle host sends only this rarely."""
 
 
 class HostKeeper(Part):
@@ -59,7 +59,7 @@ class HostKeeper(Part):
         listeners: Callable[[], Collection[Listener]],
         tell: TellEvent,
     ) -> None:
-        """`facts`: of the interfaces that the filter is on, or that there are."""
+        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
         self._config = reach.recall(config)
         self._hash_key = hash_key
         self._filter = filter_
@@ -69,7 +69,7 @@ class HostKeeper(Part):
         self._unserved = UnservedRules(config, filter_, engine, listeners, tell)
         self._tell = tell
         self.follow: Callable[[], None] | None = None
-        """Called when this server's interface is gone and another one has its address. None if farm.toml names it."""
+        """Called when the interface is gone and another has its address. None if farm.toml names the interface."""
         self._groups: socket.socket | None = None
         self._ears: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
@@ -82,7 +82,7 @@ class HostKeeper(Part):
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
         self._engine_knows = False
-        """The engine believes that this host can serve. One that the farmd before this one left may not."""
+        """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
         self._impostors = Offenders[str](_SHOWN_S)
         self._moves = Offenders[str](_SHOWN_S)
 
@@ -134,12 +134,12 @@ class HostKeeper(Part):
         return f"nothing on {self._config.me.name} listens on {named(rules)}"
 
     async def _stay_reachable(self) -> None:
-        """Have VIPs at the spare virtual MAC while a switch knows the usual one at one port, then at that one again."""
+        """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only; then back."""
         if self._reach is None:
             return
         mac = self._reach.look()
         if self._reach.is_lost and (self._isolation or not await self._others_live()):
-            self._reach.begin_anew()  # Nobody could be heard, so that says nothing, nor when they are back.
+            self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(_DEAF):
             self._tell("virtual-mac.lost", _DEAF)
@@ -152,11 +152,11 @@ class HostKeeper(Part):
         self._config = self._rivals.config = config
         reach.note(config)
         text = "".join(self._thieves()[:1]) or "VIPs are at the usual virtual MAC again"
-        if self._moves.see(text):  # A forger may have the farm move every few seconds: clients do not notice.
+        if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._tell("virtual-mac.moved", text)
 
     async def _others_live(self) -> bool:
-        """Two at least: of one, just the daemon may have ended, which sends these frames."""
+        """Whether at least two peers live. A single peer's frames may be missing just because its farmd has ended."""
         report = await self._engine.report()
         members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
         return sum(peer.id in members and peer.state not in SILENT for peer in report.peers) > 1
@@ -166,7 +166,7 @@ class HostKeeper(Part):
         return self._config.virtual_mac != self._usual_mac
 
     def _thieves(self) -> list[str]:
-        """Who has sent from the virtual MAC, and what comes of it."""
+        """A sentence for each host that has sent from the virtual MAC, with the effect."""
         effect = "switches bring clients' packets there, not to the nodes"
         if self._has_moved:
             effect = f"VIPs are at {self._config.virtual_mac.hex(':')} until switches have forgotten that"
@@ -209,20 +209,20 @@ class HostKeeper(Part):
             done = "; ".join(changes) or "all is well again"
             self._tell("host.mended", f"something else had changed this host: {done}")
         self._trouble = None
-        # An interface that has come only now is looked after in the next look.
+        # An interface that has appeared just now is handled by the next check.
         self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
-            await self._engine.ask("announce")  # Neighbours may know the VIPs at an address that is gone.
+            await self._engine.ask("announce")  # Neighbours may have cached an old MAC address for the VIPs.
         return True
 
     def _is_elsewhere(self) -> bool:
-        """The card is another one, or has another name."""
+        """Whether this server's address is now on another interface, or its interface was renamed."""
         with suppress(KernelError):
             return interfaces.for_clients(replace(self._config, interfaces=())) != self._config.interfaces
         return False
 
     def _set_up(self, picture: HostPicture) -> list[str]:
-        """The filter before the VIPs, as at the start. Says what was wrong."""
+        """Set up the filter, then the VIPs, as at the start. Returns what had been wrong."""
         config, there = self._config, [name for name, ifindex, _ in picture.links if ifindex]
         facts = self._facts | {one.name: one for one in interfaces.facts(there)}
         if self._filter is not None and facts != self._facts:
@@ -235,11 +235,11 @@ class HostKeeper(Part):
             changes += setup.apply(config, [facts[name] for name in there])
         finally:
             self._listen(there)
-        interfaces.facts(config.interfaces)  # Says which one is gone.
+        interfaces.facts(config.interfaces)  # Raises an error that names a missing interface.
         return changes
 
     async def _tell_engine(self, picture: HostPicture) -> None:
-        """Whether clients can be served here: all is well, or what cannot be mended does not matter to them."""
+        """Tell the engine whether this host can serve. It can despite a fault if clients do not feel that fault."""
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
         serves = self._trouble is None or (picture.serves and filtered)
@@ -250,7 +250,7 @@ class HostKeeper(Part):
         self._engine_knows = serves
 
     def _listen(self, names: Sequence[str]) -> None:
-        """Hear on these interfaces what is for the VIPs' groups, and who else has the virtual MAC."""
+        """On these interfaces, join the VIPs' multicast groups and listen for other users of the virtual MAC."""
         config = self._config
         self._stop_listening()
         if not config.filters:

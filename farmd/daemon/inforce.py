@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What this server uses: its farm.toml of now, or the configuration that is still in force.
+"""Which configuration this server uses: its present farm.toml, or an older one that is still in force.
 
 A changed farm.toml comes into force by a view, for all nodes in one step, once all of them have it. Until then this
 server uses the old one. So the texts of both are kept in the state folder: farm.toml may change, and power may fail,
@@ -34,7 +34,7 @@ class LocalConfigs:
     newest: KeyedConfig
     store: ConfigStore
     serving: ConfigId | None
-    """By which configuration an engine serves already; None: there is none."""
+    """The configuration of the engine that runs already; None if no engine runs."""
     missed: tuple[Message, ...] = ()
     """What the engine had to tell while no farmd was there."""
 
@@ -45,17 +45,17 @@ class LocalConfigs:
         missed: list[Message] = []
         serving = asyncio.run(_withdraw(newest.config.engine_socket, missed.append))
         force = serving or store.in_force()
-        with suppress(OSError):  # Without these texts only a power loss before the next reload is felt.
+        with suppress(OSError):  # Missing texts matter only if the power fails before the next reload.
             store.keep(newest)
             if serving is not None:
                 store.put_in_force(serving, newest.id)
         before = None if force in (NO_CONFIG, newest.id) else store.find(force, newest.config)
         if before is None or fingerprint(before.config) != fingerprint(newest.config):
-            before = newest  # The engine cannot go over to it, so another one begins with it.
+            before = newest  # The engine cannot switch to `newest`, so a new engine starts with it.
         return cls(before, newest, store, serving, tuple(missed))
 
     def takes(self, newest: KeyedConfig) -> bool:
-        """Whether a view can put `newest` in force here. Else another farmd has to begin with it, perhaps at once."""
+        """Whether a view can put `newest` in force here. If not, farmd has to restart with it."""
         return newest.id != self.current.id and fingerprint(newest.config) == fingerprint(self.current.config)
 
     @property
@@ -64,13 +64,13 @@ class LocalConfigs:
         return self.newest.id != self.current.id
 
     def offer(self, *, newest: bool = True) -> dict[str, Any]:
-        """For an engine that runs; without the `newest` if it cannot use that."""
+        """The configurations and keys to offer to a running engine. `newest=False`: only the current configuration."""
         known = [self.newest] * newest + [self.current] * (self.waits or not newest)
         return {"terms": [one.engine_config.encode() for one in known], "keys": self.newest.ring.render()}
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:
-    """`config` with the names of the interfaces that it leaves to this server."""
+    """`config` with the interfaces filled in, if farm.toml names none."""
     return replace(config, interfaces=interfaces.for_clients(config))
 
 
@@ -88,7 +88,7 @@ def check_interfaces(edited: FarmConfig, now: FarmConfig) -> None:
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:
-    """Have the engine forget tables that it does not use, as they are written anew. Returns which it does use."""
+    """Have the engine forget its unused tables, which are about to be rewritten. Returns the configuration it uses."""
     try:
         link = await Line.connect(socket, "the membership engine")
         if link is None:
@@ -100,4 +100,4 @@ async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> Config
             link.close()
             await listener
     except (FarmError, KeyError):
-        return None  # It hangs, or does not know us: the supervisor replaces it.
+        return None  # The engine hangs or does not understand us; the supervisor replaces it.

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A process that outlives farmd: found again or started, asked over its line, and ended if it hangs.
 
-A mirror's process is kept by `run`. The engine's is kept by `farmd.daemon.supervisor`: clients wait for it, so the
-pause before another try to start it never grows.
+`run` keeps a mirror's agent, with growing pauses between failed starts. `farmd.daemon.supervisor` keeps the engine,
+with a fixed pause, because clients wait for the engine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.host.processes import state_of
 
 _START_S, _LONGEST_START_S = 30.0, 600.0
-"""How long a process may need until it answers: the second time twice as long, as on a busy server."""
+"""Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
 _LOOK_S = 0.02
 _PAUSE_S = 1.0
 """The pause between two looks for a process that is not wanted, and before another try to start one."""
@@ -29,11 +29,11 @@ _STEADY_S = 10.0
 _EVERY_S = 1.0
 _ANSWER_S = 1.0
 _MISSES = 3
-"""In a row: once may be this process's own fault, if it did not run itself."""
+"""Missed answers in a row after which a process hangs. A single miss may mean that farmd itself was stalled."""
 
 
 class KeptProcess:
-    """Keeps one process as long as it is wanted. A process that somebody else started is taken over as it is."""
+    """Keeps one process running while it is wanted. A process that runs already is taken over as it is."""
 
     def __init__(
         self,
@@ -50,9 +50,9 @@ class KeptProcess:
         `tell` gets `found`, `started`, `lost`, `hangs` or `failed`, and a sentence.
         """
         self.trouble = ""
-        """Why it does not run although it is wanted."""
+        """Why the process does not run although it is wanted."""
         self.hangs = False
-        """It runs and does not answer. It is ended, unless it waits for its disk."""
+        """The process runs but does not answer. It is ended, unless it waits for its disk."""
         self._name = name
         self._socket = socket
         self._program = program
@@ -67,7 +67,7 @@ class KeptProcess:
         self._patience_s = _START_S
 
     async def run(self, is_wanted: Callable[[], bool]) -> None:
-        """Watch it until cancelled, and start it whenever it is wanted; what runs at the end goes on."""
+        """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
             while True:
@@ -98,7 +98,7 @@ class KeptProcess:
             task.cancel()
 
     async def try_to_start(self) -> Line | None:
-        """As `start`. None: it failed, which is told once for each cause."""
+        """As `start`, but returns None on failure. Each new cause of failure is logged once."""
         try:
             return await self.start()
         except FarmError as error:
@@ -108,7 +108,7 @@ class KeptProcess:
             return None
 
     async def start(self) -> Line:
-        """The line to it; start it if it does not run. Raises FarmError with its last words if it ends at once."""
+        """The line to the process, which is started if need be. Raises FarmError if the process ends at once."""
         async with self._starting:
             if (line := await self._look()) is not None:
                 return line
@@ -122,7 +122,7 @@ class KeptProcess:
                         await asyncio.sleep(_LOOK_S)
                     self._patience_s = _START_S
                     return line
-            # Or it would come up later, beside the next one.
+            # End the slow process, or it would come up later beside the next one.
             await self._launcher.end(self._program)
             waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
         raise TimedOut(self._name, f"it does not answer after {waited_s:g} s", see_log)
@@ -135,7 +135,7 @@ class KeptProcess:
         return await line.ask(what, within_s=within_s, **arguments)
 
     def absence(self) -> DaemonUnreachable:
-        """Why nobody can ask it."""
+        """The error that says why the process cannot be asked."""
         return DaemonUnreachable(self._name, self.trouble or "it does not run on this server", self._next_step)
 
     async def ended(self, within_s: float) -> bool:
@@ -173,7 +173,7 @@ class KeptProcess:
             else:
                 missed = 0
             self.hangs = missed >= _MISSES
-            # One that waits for its disk goes on when that answers, and cannot be ended before.
+            # A process that waits for its disk cannot be killed, and goes on when the disk answers.
             if self.hangs and state_of(line.pid) != "D":
                 self._tell("hangs", f"{self._name} does not answer; ending its process {line.pid}")
                 line.end()

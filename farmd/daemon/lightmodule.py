@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module of mode `light`: runs on one node at a time, and another one takes it over.
+"""A module of mode `light`: runs on one node at a time, and another node takes it over.
 
-The owner has the only weight in the module's group. It takes it when the application is well, and gives it up when the
-application has ended here and shall not run here any more. A restart on the spot keeps it.
+The owner is the only node with a weight in the module's group. A node takes the weight when its application is well. It
+gives the weight up when the application has ended and shall not run there any more. A local restart keeps it.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from farmd.modules.singleowner import OwnerSeen, SingleOwner
 _LOOK_S = 0.5
 """How often to look when nothing tells of a change."""
 _CLEAR_S = 10.0
-"""Between two looks whether something else has started the application where it must not run."""
+"""Seconds between checks whether another program has started the application where it must not run."""
 WILLS = "light"
-"""The folder beside the engine's socket that says how the jobs of this node end without farmd."""
+"""A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
-"""A restart of farmd takes no longer until the keeper knows what it has. After a boot it may be minutes."""
+"""Seconds that a keeper needs to find its application after a restart of farmd. After a boot it may need minutes."""
 
 
 class LightModule:
@@ -41,7 +41,7 @@ class LightModule:
     def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, tell: TellWhy) -> None:
         self._config, self._keeper, self._engine, self._tell = config, keeper, engine, tell
         self._before: frozenset[NodeId] = frozenset()
-        """Who had its clients last."""
+        """The nodes that had the module's clients last."""
         self._group = next(group.index for group in config.groups if group.name == keeper.config.name)
         self._others = {unit for one in config.modules if one.name != keeper.config.name for unit in one.services}
         """Units that other modules run."""
@@ -58,7 +58,7 @@ class LightModule:
 
     @property
     def can_move(self) -> bool:
-        """It runs here, and another node takes it over when this one is drained."""
+        """Whether the module runs here, and another node would take it over if this node were drained."""
         return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
 
     def wake(self) -> None:
@@ -66,10 +66,10 @@ class LightModule:
         self._news.set()
 
     async def run(self) -> None:
-        """Until cancelled; the application goes on."""
+        """Follow the view until cancelled. Cancelling leaves the application running."""
         while True:
             self._news.clear()
-            with suppress(FarmError):  # Without an engine nobody knows more than before.
+            with suppress(FarmError):  # Without an engine there is nothing new to act on.
                 await self._step(await self._engine.glance())
             await is_set_within(self._news, to_next(_LOOK_S))
 
@@ -77,7 +77,8 @@ class LightModule:
         self._seen = seen = self._look(report, allowed=self._keeper.machine.allowed)
         if not self._keeper.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
-                await self._engine.ask("hinder", group=self._group, there=True)  # Others need not wait for this node.
+                # So that other nodes do not wait for this node.
+                await self._engine.ask("hinder", group=self._group, there=True)
             return
         allowed = self._owner.look(time.monotonic(), seen, self._names)
         if allowed and not seen.allowed and self._before - {seen.me}:
@@ -92,8 +93,9 @@ class LightModule:
         if (seen.me in seen.able) is not able:
             await self._engine.ask("hinder", group=self._group, there=not able)
         if seen.has_lease:
-            # 1. The owner is told to stop, and its job needs a minute to end. 2. If it gave up the weight now, another
-            # node would start the job beside it. Where no clients would come too soon it has the weight from the start.
+            # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
+            # weight, but its job needs a minute to end. 2. Another node starts the job beside it. A module without
+            # rules takes the weight as soon as its job starts, because no clients can come too early.
             begins = allowed and not seen.owners and not self._keeper.config.rules
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
@@ -101,8 +103,10 @@ class LightModule:
         await self._end_strays()
 
     def _leave_will(self, text: str) -> None:
-        """1. farmd is stopped, and the job goes on. 2. After 90 s the engine leaves the farm, and another node starts
-        the job. Then `end-light-modules` of the package does here what this file says.
+        """Write down how to end the job without farmd; an empty `text` removes the file.
+
+        1. farmd is stopped, and the job goes on. 2. After 90 s the engine leaves the farm, and another node starts the
+        job. The package's `end-light-modules` then ends the job here, as this file says.
         """
         with suppress(OSError):
             if not text:
@@ -112,7 +116,10 @@ class LightModule:
                 self._will.write_text(text)
 
     async def _end_strays(self) -> None:
-        """Nothing else may run it here: at boot systemd starts enabled services on every server. Raises FarmError."""
+        """End the application here while another node owns it: systemd starts enabled services at boot.
+
+        Raises FarmError.
+        """
         now_s = time.monotonic()
         if self._keeper.machine.runs or self._keeper.is_paused or not self._owner.is_elsewhere:
             self._clear_at_s = now_s
@@ -130,5 +137,5 @@ class LightModule:
             allowed,
             has_lease=report.started and report.deadline_ns > report.at_ns,
             owners=frozenset(node for node in view.members if view.weights[self._group][node]),
-            able=frozenset(well - view.drained or well),  # A drained node runs it rather than nobody.
+            able=frozenset(well - view.drained or well),  # If all well nodes are drained, one of them runs the module.
         )

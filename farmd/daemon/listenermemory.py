@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""For which rules somebody has listened on this server, or should.
+"""Remembers the rules for which a program has listened on this server, or should listen.
 
-Only there does the filter drop new clients when the application is gone, instead of refusing them (`ebpf/guard.h`):
-behind a port that NAT publishes nobody ever listens. The filter finds out by itself, but forgets it with the kernel,
-and after a change of the rules. So it is kept in the state folder, too, and an application that does not come up after
-a reboot is missed. So is one that has never run here: its port refuses this server's own connections.
+When the application is gone, the filter drops new clients of these rules instead of refusing them (`ebpf/guard.h`). It
+must not do so for other rules: a port that NAT publishes never has a listener. The filter learns the rules by itself,
+but forgets them at a reboot and when the rules change. So they are kept in the state folder, too, and farmd notices an
+application that does not come up after a reboot. An application that has never run here is noticed because its port
+refuses this server's own connections.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from farmd.model.rules import Protocol, Rule
 
 
 class ListenerMemory:
-    """The file, and what the filter gets from it."""
+    """Keeps the list of these rules in a file, and keeps the filter informed of it."""
 
     def __init__(self, folder: Path, rules: Sequence[Rule], set_listened: Callable[[int, bool], None]) -> None:
         """Tells the filter what the file says, by `Generations.set_listened`."""
@@ -34,15 +35,15 @@ class ListenerMemory:
                 set_listened(rule.index, True)
 
     def see(self, silent: Collection[Rule]) -> None:
-        """Somebody listens now for every rule but these."""
+        """Note that every rule except those in `silent` has a listener now."""
         self._keep(self._known | {_name(rule) for rule in self._rules if rule not in silent})
 
     def miss(self, rules: Collection[Rule]) -> None:
-        """Nobody serves these, neither by a socket nor by NAT. Other nodes may."""
+        """Note that `rules` should have a listener: neither a socket nor NAT serves them on this node."""
         self._keep(self._known | {_name(rule) for rule in rules})
 
     def forget(self, rules: Collection[Rule]) -> None:
-        """NAT leads their clients elsewhere now, where they are served."""
+        """Forget `rules`: NAT now leads their clients to a service, so they need no listener."""
         led = {_name(rule) for rule in rules} & self._known
         for rule in self._rules:
             if _name(rule) in led:
@@ -56,11 +57,11 @@ class ListenerMemory:
             if _name(rule) in known - self._known:
                 self._set_listened(rule.index, True)
         self._known = known
-        with suppress(OSError):  # Only a reboot would show it, and the filter knows until then.
+        with suppress(OSError):  # The filter still knows; the file matters only after a reboot.
             replace_file(self._path, json.dumps(sorted(known)).encode())
 
 
 def _name(rule: Rule) -> str:
-    """What stays the same when rules are numbered anew."""
-    udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP's names are older.
+    """A key for `rule` that stays the same when rules are numbered anew."""
+    udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP has no suffix, as in older files.
     return f"{rule.vip} {rule.ports_text}{udp}"

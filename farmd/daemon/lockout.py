@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps a server that was removed or replaced from serving beside its cluster when somebody switches it on again.
+"""Keeps a server that was removed or replaced from serving beside its cluster when it is switched on again.
 
-It still has its files, and hears nobody, since the others have new keys. Of two servers one that hears nobody goes on
-alone. So it first asks the other one which authority that has: each removal makes a new one.
+Such a server still has its files, but hears nobody, because the others have new keys. In a farm of two, a server that
+hears nobody goes on alone. So it first asks its peer for the peer's authority. Each removal makes a new authority, so a
+newer one means that this server is out.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _OUT = "this server is out of the cluster, which has newer keys: it serves nobod
 
 
 class Lockout(Part):
-    """Knows whether this server is out."""
+    """Finds out whether this server was removed from the cluster."""
 
     def __init__(self, config: FarmConfig, engine: EngineSupervisor, tell: TellEvent) -> None:
         self.name = "lockout"
@@ -39,7 +40,7 @@ class Lockout(Part):
         self._known = asyncio.Event()
 
     async def may_be_alone(self) -> bool:
-        """This server is a member, as far as anybody says. After farmd's start the answer takes a moment."""
+        """Whether this server is still a member, as far as is known. After farmd's start, waits for the first check."""
         await self._known.wait()
         return not self._is_out
 
@@ -54,7 +55,7 @@ class Lockout(Part):
         return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step)], explains_all=True)
 
     async def run(self) -> None:
-        """Look until cancelled. Of three servers none goes on alone: there only people want to know."""
+        """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""
         every_s = _LOOK_S if len(self._config.members) == 2 else _CALM_S
         while len(self._config.members) > 1:
             with suppress(FarmError):  # Without an engine nothing is served either.
@@ -64,7 +65,7 @@ class Lockout(Part):
         await super().run()
 
     async def _look(self) -> None:
-        """What was found stays so while the other server is silent."""
+        """Find out whether this server is out. If no other server answers, the last result stands."""
         report, me = await self._engine.report(), self._config.me
         if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):
             self._is_out = False
@@ -78,7 +79,7 @@ class Lockout(Part):
         self._is_out = is_out
 
     def _is_out_for(self, member: Member) -> bool | None:
-        """None if nobody answers there, or if this cluster was made by hand and has no authority."""
+        """Whether `member` has a newer authority. None if it does not answer, or the cluster has no authority."""
         for address in member.addresses:
             with suppress(FarmError, OSError, ValueError):
                 theirs, _ = caller.ask_authority(str(address), _ANSWER_S)

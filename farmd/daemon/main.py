@@ -55,11 +55,13 @@ EXIT_CONFIG = 9
 """As farmctl's: the configuration is invalid and nothing was changed."""
 
 _LOADING_S = 300
-"""How long systemd waits for the next farmd, which has to load its code on a busy server, before it ends it."""
+"""Seconds that systemd's watchdog gives the next farmd, which may have to load its code on a busy server."""
 _LEFT = "--has-left-the-farm"
-"""farmd goes on with it after `farmctl leave`, under systemd or for its mirrors. The next start joins again."""
+"""farmd restarts with this option after `farmctl leave`, under systemd or for its mirrors, and stays out of the farm. A
+start without the option joins again.
+"""
 _ORDERED = "--as-ordered"
-"""farmd begins again with it as somebody has applied or reloaded the files, or as a view has put them in force."""
+"""farmd restarts with this option after the files were applied or reloaded, or a view put them in force."""
 _LAST_WORDS = {
     Ending.STOPPED: "stopped; the engine serves on, until after 30 s others take its new clients",
     Ending.LEFT: "this node has left the farm",
@@ -82,7 +84,7 @@ def main() -> None:
             _purge(_load(arguments)[0].config)
             return
         server = farmfile.without_farm(arguments.config)
-        # A file that was cut off names no farm either. Who leaves one, or moves the file away, means it.
+        # A truncated file names no farm either. So believe it only after `farmctl leave`, or if the file is gone.
         if arguments.config.exists() and folder.archive_of(arguments.config).used():
             server = None
         if arguments.check:
@@ -102,7 +104,7 @@ def main() -> None:
 
 
 def _check(path: Path, server: ServerConfig | None) -> None:
-    """Say who this server is by the file. `server`: it is in no farm. Raises ConfigError."""
+    """Print what the file makes of this server. `server` is given if it is in no farm. Raises ConfigError."""
     if server is None:
         config = KeyedConfig.load(path).config
         text = f"this node is {config.me.name} of farm {config.farm}"
@@ -143,7 +145,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
                 config = with_interfaces(config)
                 filter_, facts = _set_up(config, configs) if config.filters else _set_up_unfiltered(config)
         except FarmError:
-            # Another server may have the file that mends this. The next farmd begins with it.
+            # Another server may have a revision that fixes this. Fetch it for the next farmd.
             asyncio.run(keeper.catch_up([member for member in config.members if member != config.me]))
             if edit := _undo_edit(newest.config, keeper.archive):
                 daemon.tell("configuration.edited", edit)
@@ -155,8 +157,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
 
 
 def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
-    """The files of now. Or, if somebody has left an edit there that would take this server out of its farm, those with
-    which farmd came up last, and what was done with the edit. Raises ConfigError.
+    """Load the configuration. Raises ConfigError.
+
+    If the files hold an edit that is invalid or would take this server out of its farm, go back to the files with which
+    farmd last came up. The returned text then says what was done with the edit.
     """
     path: Path = arguments.config
     archive = folder.archive_of(path)
@@ -179,21 +183,22 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
 
 
 def _check_edit(used: ClusterFiles | None, newest: KeyedConfig) -> None:
-    """Refused if by `newest` this server would be in a farm of its own, or throw most others out."""
+    """Refused if `newest` would put this server in a farm of its own, or remove too many voters."""
     config = newest.config
-    with suppress(ConfigError):  # By another release.
+    with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:
             return
         before = farmfile.parse(used.farm_toml, config.path)
         if fingerprint(before) != fingerprint(config):
             cause = "somebody has edited it and not applied it, and by it this server would be out of its farm"
             raise Refused(str(config.path), cause, "Apply it with `farmctl apply` or `farmctl reload`")
-        if ConfigStore(config.state_dir).find(newest.id, config) is None:  # Else it was reloaded, and farmd ended then.
+        # A stored text has passed these checks at an earlier reload.
+        if ConfigStore(config.state_dir).find(newest.id, config) is None:
             check_members(before, config)
 
 
 def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
-    """If this host lacks something by `config`, and nothing by what farmd came up with last, go back to that."""
+    """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
     used = archive.used()
     with suppress(FarmError):
         if used and _examine(config) and not _examine(farmfile.parse(used.farm_toml, config.path)):
@@ -202,8 +207,9 @@ def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
 
 
 def _examine(config: FarmConfig, keeps_farmd_out: bool = True) -> list[KernelError]:
-    """Why this host could not serve by `config`: it lacks an interface or an address, or cannot have a VIP. With such a
-    VIP farmd starts all the same.
+    """Why this host could not serve with `config`: it lacks an interface or an address, or cannot have a VIP.
+
+    With `keeps_farmd_out`, VIPs are not examined: farmd starts in spite of such a VIP.
     """
     found = [] if keeps_farmd_out else list(setup.obstacles(config).values())
     try:
@@ -225,14 +231,14 @@ def _daemon(arguments: argparse.Namespace, server: ServerConfig, nodes: ClusterN
 
 
 def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
-    """Until its end; after a reload this process becomes the next daemon. `clear_host`: when it has left its farm."""
+    """Run the daemon; after a reload, exec the next one. `clear_host` is called if the node has left its farm."""
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         clear_host()
     if daemon.is_stopped:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
-    is_kept_running = "--systemd" in words  # One that ends is started again there, and would join again.
+    is_kept_running = "--systemd" in words  # If farmd ended, systemd would restart it, and it would join again.
     if ending is Ending.LEFT and (is_kept_running or any(part.is_needed for part in daemon.parts)):
         words.append(_LEFT)
     elif ending is Ending.RELOAD:
@@ -268,18 +274,18 @@ async def _serve(daemon: Daemon) -> Ending:
     reloads: list[asyncio.Task[None]] = []
     loop.add_signal_handler(signal.SIGHUP, lambda: reloads.append(loop.create_task(_reload(daemon))))
     ending = await daemon.run()
-    loop.remove_signal_handler(signal.SIGTERM)  # It ends this process, which else may become the next daemon.
+    loop.remove_signal_handler(signal.SIGTERM)  # From here on, SIGTERM must kill the process before it restarts.
     log(daemon.server.name, "farmd.ended", _LAST_WORDS[ending])
     return ending
 
 
 async def _reload(daemon: Daemon) -> None:
-    with suppress(FarmError):  # Told as an event; a signal has nobody to answer to.
+    with suppress(FarmError):  # The error is logged as an event; there is no caller to answer.
         await daemon.reload_edit()
 
 
 def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[InterfaceFacts, ...]]:
-    """Retired VIPs away, then the filter, then new VIPs.
+    """Remove retired VIPs, attach the filter, then add the new VIPs.
 
     Until an engine renews its lease the filter drops everything for a VIP, so adding the VIPs to this host afterwards
     cannot make it answer beside the farm.
@@ -287,25 +293,25 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
     filter_ = Filter.attach(config, configs.current.ring.hash_key, facts, in_force=configs.serving)
-    # What is in force may not be on a disk that is full: then `waits` does not know that farm.toml says something else.
+    # A full disk may have lost the text that is in force. `waits` is then False although farm.toml differs.
     if configs.waits or configs.serving not in (None, NO_CONFIG, configs.newest.id):
         write_ahead(configs.newest, filter_, facts, config)
-    now = reach.recall(config)  # Only here: the virtual MAC is part of the configuration's number.
+    now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
     if now != config:
         filter_.follow(now, configs.current.ring.hash_key, facts)
     if trouble := sidedoors.close(config):
         text = f"by other networks than that of {', '.join(config.interfaces)} clients reach VIPs without the filter"
         log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
-    with suppress(KernelError):  # `HostKeeper` tries again each second, and tells the engine and people.
+    with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
         setup.apply(now, facts)
     return filter_, facts
 
 
 def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
-    """VIPs that are not ours to have away, then a filter that an earlier farm.toml wanted, then VIPs that are ours."""
+    """Remove VIPs that this host must not have, add those it must have, and detach an earlier filter."""
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
-    with suppress(KernelError):  # As above.
+    with suppress(KernelError):  # `HostKeeper` tries again.
         setup.apply(config, facts)
     purge(config.pin_dir)
     sidedoors.open_again()
@@ -313,20 +319,20 @@ def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, 
 
 
 def _clear_host(config: FarmConfig) -> None:
-    """After this node has left its farm: it may join another one with the same VIPs."""
+    """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
     with suppress(OSError):
         RevisionArchive(config.state_dir).set_used(None)
     try:
         _purge(config)
     except FarmError as error:
-        log(config.me.name, "host.failed", str(error))  # To fail would start farmd again, and that joins the farm.
+        log(config.me.name, "host.failed", str(error))  # Do not fail: a restarted farmd would join the farm.
 
 
 def _purge(config: FarmConfig) -> None:
     if config.me.role is not Role.NODE:
         return
     facts: tuple[InterfaceFacts, ...] = ()
-    with suppress(KernelError):  # They may be gone, and then nothing is left to be undone there.
+    with suppress(KernelError):  # If the interfaces are gone, nothing is left to undo on them.
         facts = interfaces.present(interfaces.for_clients(config))
     # VIPs first: without the filter this host would answer for them.
     detour.follow((), WayOut((), (), None))

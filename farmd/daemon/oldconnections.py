@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends the connections that a node had when it lost its lease, if others got its clients since: they have reset them.
+"""Ends the connections that a node had when it lost its lease, if other nodes took its clients and reset them.
 
-Else they would stay here. 1. Such a client connects to another node, from the same port. 2. This node gets the client's
-bucket again, or that of the other node when it dies. 3. The old connection answers the client's segments: the client
-waits for ever, or is reset.
+Otherwise the sockets would stay: 1. A reset client connects to another node, from the same port. 2. This node gets the
+client's bucket back, or takes it over when the other node dies. 3. The old socket answers the client's segments, so the
+client waits for ever or is reset.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from farmd.host import conntrack, interfaces, linkstate, sockets
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
 _CERTAIN_NS = 1_000_000_000
-"""A node that was given up seldom gets clients again sooner: all that it has until then are old connections."""
+"""Sockets listed within this time after the loss are taken for old: a node seldom gets new clients sooner."""
 
 
 class OldConnections:
-    """Those of one node."""
+    """The old connections of this node."""
 
     def __init__(self, config: FarmConfig) -> None:
         self._config = config
         self._lost: tuple[int, int] | None = None
-        """In which view the lease was lost, and when; None: it was not, or that is settled."""
+        """The view in which the lease was lost, and the time. None: no loss is left to deal with."""
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
 
     def begin(self, epoch: int) -> None:
@@ -33,7 +33,7 @@ class OldConnections:
             self._lost, self._had = (epoch, boot_ns()), None
 
     def look(self, report: EngineReport) -> None:
-        """What the engine says now. Raises KernelError."""
+        """End the old connections once `report` shows that this node was left out of a view. Raises KernelError."""
         if self._lost is None or report.view is None:
             return
         epoch, lost_ns = self._lost
@@ -45,17 +45,17 @@ class OldConnections:
             if boot_ns() - lost_ns > _CERTAIN_NS or serves:
                 self._lost = None
                 return
-        if not is_member or report.view.epoch > epoch + 1:  # It may not have seen the view that left it out.
+        if not is_member or report.view.epoch > epoch + 1:  # A skipped view may have left this node out.
             self._lost = None
             self._end(*self._had)
         elif serves:
             self._lost = None
 
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> None:
-        """A database's clients are left to its module, which may still be the only one that has its data."""
+        """End these connections, except those of fenced modules: this node may have the only copy of their data."""
         config = self._config
         book = RuleBook([rule for rule in config.rules if rule.group not in config.fenced])
-        # Programs and containers on this server do not come through the filter: they are served here all the time.
+        # Spare programs and containers on this server: they bypass the filter, so no other node took them over.
         is_outside = linkstate.is_behind(interfaces.for_clients(config))
         sockets.end(one for one in found if book.find(one.vip, Protocol.TCP, one.vport) and is_outside(one.client))
         for tracked in passed_on:

@@ -42,7 +42,7 @@ def describe(paths: Sequence[ApiPath]) -> dict[str, Any]:
 
 
 def _object(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    """The schema of a TypedDict; those that it speaks of are put into `schemas`."""
+    """The schema of a TypedDict. The TypedDicts that it refers to are added to `schemas`."""
     fields = {name: _schema(hint, schemas) for name, hint in get_type_hints(shape).items()}
     # `__required_keys__` does not see through annotations that are text.
     marked = get_type_hints(shape, include_extras=True)
@@ -56,7 +56,7 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
         return {"type": _PLAIN[hint]}
     if is_typeddict(hint):
         if hint.__name__ not in schemas:
-            schemas[hint.__name__] = {}  # It may speak of itself.
+            schemas[hint.__name__] = {}  # A placeholder, because the type may refer to itself.
             schemas[hint.__name__] = _object(hint, schemas)
         return {"$ref": f"#/components/schemas/{hint.__name__}"}
     parts = [_schema(part, schemas) for part in get_args(hint)]

@@ -22,7 +22,7 @@ from farmd.model.callers import AccessRole
 
 
 class OpenIdDesk(Part):
-    """The console keeps the browser's secret, the `verifier`, in a cookie."""
+    """Answers the API for OpenID logins. The console keeps the browser's secret, the `verifier`, in a cookie."""
 
     def __init__(self, folder: Path, guard: Authenticator, tell: TellEvent) -> None:
         """`folder` has the provider's file; it is read each time."""
@@ -39,7 +39,7 @@ class OpenIdDesk(Part):
         self._tries = LoginTries()
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
-        """What people sign in with; empty if only with the cluster's own passwords."""
+        """The provider's title; empty if people sign in only with the cluster's own passwords."""
         provider = openid.read_provider(self._folder)
         return {"title": "" if provider is None else provider.title}
 

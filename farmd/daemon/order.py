@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class GivenOrder:
-    """An order, until it is answered. What it began goes on without its giver's name."""
+    """An order that is being carried out. Events after its answer no longer carry the caller's name."""
 
     by: str
     is_answered: bool = False
     is_told: bool = False
-    """Whether an event speaks of it."""
+    """Whether the order has logged an event."""
 
 
 _current: ContextVar[GivenOrder | None] = ContextVar("order", default=None)
@@ -24,7 +24,7 @@ _current: ContextVar[GivenOrder | None] = ContextVar("order", default=None)
 
 @contextlib.contextmanager
 def given(by: str) -> Iterator[GivenOrder]:
-    """Within the block, events are of this order."""
+    """Events that are logged within the block belong to an order given by `by`."""
     order = GivenOrder(by)
     token = _current.set(order)
     try:

@@ -21,11 +21,13 @@ from farmd.model.view import NO_CONFIG, View, weights_table
 
 _AGAIN_S = 1.0
 _WAY_OUT_S = 60.0
-"""A server that shuts down is drained for less. If the last ones go together, no view ends that drain."""
+"""A drain is saved only after this long. A server that shuts down is drained for less, and that drain must not survive:
+if the last servers shut down together, no view ends it.
+"""
 
 
 class OrderKeeper(Part):
-    """Writes what each started view says of nodes; the next engine begins with it."""
+    """Saves the drains and weights of each started view. The next engine begins with them."""
 
     def __init__(self, config: FarmConfig, engine: EngineSupervisor, store: ConfigStore) -> None:
         self.name = "orders"
@@ -34,7 +36,7 @@ class OrderKeeper(Part):
         self._kept: Orders | None = None
         self._news = asyncio.Event()
         self._since_s = dict.fromkeys(store.orders(NO_CONFIG).drained, -inf)
-        """Since when each drained node is."""
+        """When each drained node was first seen drained."""
 
     def wake(self) -> None:
         """Another view has started."""
@@ -45,7 +47,8 @@ class OrderKeeper(Part):
         while True:
             self._news.clear()
             is_done = False
-            with suppress(FarmError, OSError, RuntimeError):  # The last two: no room, no thread to be had now.
+            # OSError: the disk is full. RuntimeError: no thread can be started.
+            with suppress(FarmError, OSError, RuntimeError):
                 is_done = await self._look(await self._engine.report())
             await is_set_within(self._news, None if is_done else _AGAIN_S)
 
@@ -65,7 +68,7 @@ class OrderKeeper(Part):
         return orders.drained == view.drained
 
     def _orders(self, view: View) -> Orders:
-        """Who has a module that runs on one node at a time is found out anew."""
+        """What to save of `view`. The owner of a module that runs on one node is not saved, but chosen anew."""
         weights = (
             weights_table(self._config.weights[group.index]) if group.name in self._config.single else said
             for group, said in zip(self._config.groups, view.weights, strict=True)

@@ -30,16 +30,16 @@ class SentPackage:
     file: Path
     words: Sequence[Explained]
     macros: Mapping[str, str]
-    """Its own."""
+    """The package's own macros."""
     changed: Mapping[str, str]
-    """Those that shall have another value. Forms send all, and what a person leaves alone, farmd may choose."""
+    """Macros that the caller changed. A form sends all macros, but farmd may choose values for the unchanged ones."""
 
 
 def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
-    """Explain it, and try it with the farm. Raises FarmError.
+    """Explain a package, and check whether it fits this farm. Raises FarmError.
 
-    `words` are those of its userconfig.xml; `macros` all that can be set, with their values; `text` says what it does;
-    `problem`: why it cannot be added like this, if so.
+    In the answer, `words` explain its userconfig.xml, `macros` are all that can be set, `text` says what the module
+    does, and `problem` says why it cannot be added like this.
     """
     text, problem = "", None
     with _opened(body) as sent:
@@ -54,7 +54,7 @@ def examine(body: Body, farm_toml: Path) -> dict[str, Any]:
 
 
 def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:
-    """Its files in a revision, by path below `modules/`. Raises FarmError."""
+    """The package's files as a revision holds them, by path below `modules/`. Raises FarmError."""
     with (
         _opened(body) as sent,
         modulestore.prepared(farm_toml, sent.file, sent.changed, body.value("module", str)) as staged,

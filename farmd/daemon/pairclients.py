@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Delivery `directed`: which clients the other node of a mirror's module has.
 
-A switch brings their frames to that node alone, and who waits for a long answer sends none. So this node asks the other
-one every few seconds. When it takes over it can tell them all to connect again.
+The switch brings the clients' frames to the primary only, and a client that waits for a slow answer sends nothing. So
+the secondary asks the primary every few seconds. After a takeover it can then tell all clients to connect again.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _ASK_S = 3.0
 
 
 class PairClients:
-    """Those of one module, as its other node said last."""
+    """The clients of one module, as the peer last reported them."""
 
     def __init__(self, module: str, peer: str, nodes: ClusterNodes) -> None:
         self._path = f"{module_path(module)}/clients"
@@ -36,17 +36,17 @@ class PairClients:
         """Ask as long as the other node is primary."""
         while True:
             if is_standby():
-                with suppress(FarmError, ValueError):  # What it said last counts.
+                with suppress(FarmError, ValueError):  # On failure, keep the last answer.
                     await self.ask()
             await asyncio.sleep(to_next(_ASK_S))
 
     async def ask(self) -> None:
-        """Once. Raises FarmError."""
+        """Ask the peer once. Raises FarmError."""
         said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
         self._known = frozenset(map(_parse, said.data["clients"]))
 
     def take(self) -> frozenset[ClientConnection]:
-        """They are this node's now."""
+        """Return the peer's clients and forget them: this node has taken over."""
         known, self._known = self._known, frozenset()
         return known
 
@@ -58,7 +58,7 @@ async def clients_here(config: FarmConfig, module: str) -> ModuleClients:
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:
-    """The module's own: others may have the same VIP."""
+    """The rules of this module only: other modules may have the same VIP."""
     return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
 
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether a module of mode `mirror` could go on on its other server. Each of the two servers looks at its own part.
+"""Whether a module of mode `mirror` could go on on its other server. Each of the two servers checks its own side.
 
-The primary finds data outside of what is replicated, such as a tablespace that was made later, and that an update of
-the application has not come into force. The secondary finds that the application could not start there. So nobody
-learns it from the first failover.
+The primary looks for data outside of the mirror, such as a tablespace that was made later, and for an application that
+was updated but not restarted. The secondary checks whether the application could start there. So people learn of these
+faults before the first failover.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from farmd.modules.takeover import CopyRole
 _LOOK_S = 3.0
 _ASK_S = 3.0
 _AGAIN_S, _MENDED_S = 300.0, 60.0
-"""Between two looks, and if somebody may be mending something."""
+"""Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
-"""The kernel's word behind the path of a program whose file is another one now."""
+"""The kernel appends this to the path of a running program whose file was replaced."""
 _SAME_USERS = "Give it the same number on both servers: see `Both servers alike` in docs/modules.md"
 _ADD_AGAIN = "Name it in `directories`: run `farmctl module remove {0}`, then add it again. Its data stay"
 
@@ -45,7 +45,7 @@ class PairFitness:
         self._config, self._mirrors, self._nodes, self._peer, self._tell = config, mirrors, nodes, peer, tell
 
     async def run(self, role: Callable[[], CopyRole]) -> None:
-        """Look when this server's part has changed, and every few minutes."""
+        """Check whenever this server's role has changed, and every few minutes."""
         seen, again_s = CopyRole.AWAY, 0.0
         while True:
             now_s = time.monotonic()
@@ -58,7 +58,7 @@ class PairFitness:
             await asyncio.sleep(to_next(_LOOK_S))
 
     def stopped_there(self) -> ProblemData:
-        """What this server's primary says while the module is stopped on the other one."""
+        """The problem that the primary shows while the module is stopped on the peer."""
         name, peer = self._config.name, self._peer
         step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
         text = f"module {name} is stopped on {peer}, so it would not take over"
@@ -91,7 +91,7 @@ class PairFitness:
         text = f"module {name} {wrong}"
         if wrong and (self.problem is None or self.problem["text"] != text):
             self._tell("module.unfit", wrong, wrong)
-        severity = "warning" if role is CopyRole.PRIMARY else "error"  # Not every link leads to data.
+        severity = "warning" if role is CopyRole.PRIMARY else "error"  # Only a warning: a link need not lead to data.
         self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
 
     async def _left_out(self) -> tuple[str, str]:
@@ -103,7 +103,7 @@ class PairFitness:
         return wrong, _ADD_AGAIN.format(self._config.name)
 
     async def _outdated(self) -> tuple[str, str]:
-        """A program of another release than its files. An update stops the service, and farmd starts it at once."""
+        """Find a service whose program file was replaced. If an update stops a service, farmd restarts it too early."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
             argv = systemd.unconfined(["readlink", f"/proc/{pid}/exe"], "farmd looks at a program", Path("/"), ())
@@ -119,7 +119,7 @@ class PairFitness:
         if missing := await self.missing():
             return f"{before}{missing}", f"Install it as on {self._peer}"
         for rule in self._config.rules:
-            # It need not listen on each port of a range itself.
+            # Skip ranges: the application need not listen on every port of a range.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 port = f"{rule.ports.start}/{rule.protocol}"
                 return f"{before}another program listens on port {port}", "End that program: `ss -lnp` names it"
@@ -141,8 +141,8 @@ class PairFitness:
 def whose(owner: int, user: str, *, works_in: bool) -> str:
     """Why `user`, who runs a service, cannot open files of user number `owner`; "" if nothing speaks against it.
 
-    Files keep their owner's number, and servers number their users in the order in which packages came. `works_in`: the
-    service works with these files, so they are its own.
+    Mirrored files keep their owner's number, but each server numbers its users in the order in which packages were
+    installed. `works_in`: the service works with these files, so it must own them.
     """
     if not owner:
         return ""

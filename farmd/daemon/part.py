@@ -37,12 +37,12 @@ class ApiPath:
     """Such as `/v1/mirrors/{name}`; the request has `path_params["name"]`."""
     kind: str
     answer: Callable[[Request], Awaitable[Mapping[str, Any] | Response]]
-    """A Response goes out as it is, without an envelope. `request.state.caller` gives the order."""
+    """A Response goes out as it is, without an envelope. The caller is in `request.state.caller`."""
     method: str = "GET"
     least: AccessRole | None = None
-    """Who may call it; None: who may look (`monitor`) if it is a GET, else `admin`."""
+    """The least role that may call it; None: `monitor` for a GET, else `admin`."""
     is_order: bool = True
-    """Whether a call that changes something is an event, with its caller. Scripts of modules would fill the log."""
+    """Whether a call other than GET is logged with its caller. False for frequent calls, such as those of scripts."""
 
     @property
     def role(self) -> AccessRole:
@@ -57,11 +57,11 @@ class PartStatus:
     data: Sequence[Mapping[str, Any]] = ()
     problems: Sequence[ProblemData] = ()
     explains_all: bool = False
-    """These problems cause all others, whose advice would mislead."""
+    """These problems cause all others, so `status` shows only these."""
 
 
 class Part:
-    """Something that farmd keeps running. It fails alone: when `run` raises, that is told and it runs again."""
+    """Something that farmd keeps running. If `run` raises, the daemon logs that and calls `run` again."""
 
     name: str
     """Its key in the data of `/v1/status`."""
@@ -74,9 +74,9 @@ class Part:
         return False
 
     async def run(self) -> None:
-        """Work until cancelled; one that only answers has nothing to do.
+        """Work until cancelled. A part that only answers the API need not override this.
 
-        What it started may outlive farmd; it is found again at the next start.
+        Processes that a part starts may outlive farmd; the part finds them again at the next start.
         """
         await asyncio.Event().wait()
 

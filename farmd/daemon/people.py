@@ -28,13 +28,13 @@ from farmd.model.callers import AccessRole
 FILE = "accounts.json"
 _WRONG_S = 0.2
 _MOST_BYTES = 1 << 20
-"""Of the list: removed accounts stay in it, and a removal must reach all nodes."""
+"""Largest list of accounts. It is large because removed accounts stay in it, so that all nodes learn of removals."""
 _COMPARE_S = 30.0
 """How often a node asks another one for changes that it missed."""
 
 
 class People(Part):
-    """The list is on disk before anybody is told."""
+    """Answers logins and manages accounts. A change is on disk before the caller or a peer learns of it."""
 
     def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, tell: TellEvent) -> None:
         self.name = "people"
@@ -63,11 +63,11 @@ class People(Part):
             OSError,
             ValueError,
             BadRequest,
-        ) as error:  # Clients are served all the same; other nodes have the list.
+        ) as error:  # The node still serves clients, and fetches the list from a peer.
             self._tell("users.unreadable", f"{self._file} cannot be read: {error}")
 
     async def run(self) -> None:
-        """Ask the others, one at a time, for what they were told while this node was away."""
+        """Ask a random peer now and then for changes that this node has missed."""
         while True:
             if others := self._nodes.others:
                 with suppress(FarmError, OSError):
@@ -82,15 +82,15 @@ class People(Part):
             known, renewed = self._guard.admitted(ticket, address)
             return {"name": known.name, "role": known.role, "session": renewed}
         self._tries.check(address, time.monotonic())
-        # Each try takes a moment of a core, and a wrong one some time of everybody who guesses.
+        # One login at a time: hashing a password is costly, and guessers must not try in parallel.
         async with self._one_at_a_time:
-            self._tries.check(address, time.monotonic())  # Others from there may have failed meanwhile.
+            self._tries.check(address, time.monotonic())  # Logins from there may have failed while this one waited.
             name, password = body.value("name", str), body.value("password", str)
             session = await asyncio.to_thread(self._guard.log_in, name, password)
             if session is None:
                 self._tries.wrong(address, time.monotonic())
         if session is None:
-            await asyncio.sleep(_WRONG_S)  # Others need not wait for that.
+            await asyncio.sleep(_WRONG_S)  # Outside of the lock, so that other logins do not wait.
             raise NotPermitted("login", "name or password is wrong", "Try again, or see `farmctl user password`")
         account = self._guard.accounts[name]
         self._tell("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
@@ -104,7 +104,7 @@ class People(Part):
         return {"name": caller.name, "role": caller.role, "session": renewed}
 
     async def _ticket(self, request: Request) -> Mapping[str, Any]:
-        """For a page that may have to go on at another server."""
+        """A ticket with which a console page can continue its session at another server."""
         shown = request.headers.get("authorization", "").partition(" ")[2]
         if not shown.startswith("session."):
             raise NotPermitted("a ticket", "you have no session", "Log in")
@@ -115,7 +115,7 @@ class People(Part):
         return {"users": [{"name": one.name, "role": one.role, "program": one.is_program} for one in known]}
 
     async def _change(self, request: Request) -> Mapping[str, Any]:
-        """Add somebody, or give another role, password or token."""
+        """Add an account, or give it another role, password or token."""
         body = await Body.read(request, {"role", "password", "token"})
         name = str(request.path_params["user"])
         role = None
@@ -145,14 +145,14 @@ class People(Part):
         return {"text": accounts.render(self._guard.accounts)}
 
     async def _take(self, request: Request) -> Operation:
-        """Another node has a change."""
+        """Merge the list that another node sends after a change."""
         body = await Body.read(request, {"text"}, most_bytes=_MOST_BYTES)
         theirs = accounts.parse(body.value("text", str))
         self._keep(accounts.merged(self._guard.accounts, theirs))
         return Operation(accepted=True, text="the list of users is up to date")
 
     async def _spread(self, new: Accounts) -> None:
-        """Keep it and tell the others; a node that is away asks when it is back."""
+        """Save `new` and send it to the other nodes. A node that is away asks when it is back."""
         self._keep(new)
         await self._nodes.call_all("POST", "/v1/accounts", {"text": accounts.render(new)})
 

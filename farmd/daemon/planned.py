@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders for later, such as for the night: kept on this server's disk, and given at their time for who planned them."""
+"""Orders for later, such as for the night: kept on this server's disk, and given on time in their planner's name."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from farmd.model.callers import AccessRole, Caller
 _CLOCK = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 _PATH = re.compile(r"/v1/[!-~]+")
 _LOOK_S = 30.0
-"""The wall's clock may be set meanwhile."""
+"""Longest sleep, because the wall clock may be set meanwhile."""
 _LATE_S = 900.0
-"""An order that is later than that is not given any more: the server was off at its time."""
+"""An order that is overdue by more than this is dropped: the server was off at its time."""
 _ANSWER_S = 60.0
 _MOST = 50
 
@@ -50,7 +50,7 @@ class PlannedOrder:
 
 
 class PlannedOrders(Part):
-    """This server's."""
+    """Keeps this server's planned orders, and gives each at its time."""
 
     def __init__(
         self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], tell: TellEvent
@@ -92,7 +92,8 @@ class PlannedOrders(Part):
         if now_s - order.at_s > _LATE_S:
             self._tell("planned.missed", f"{order.what}: that was planned, and this server was off then", about)
             return
-        # He may have been removed since, or may do less; "ops on node1" asked through that server. Root has none.
+        # Use the planner's present role: the account may have been removed or demoted. Root has no account. "ops on
+        # node1" is the account ops, who asked through node1.
         account = self._accounts().get(order.by.partition(" on ")[0])
         caller = Caller(order.by, AccessRole(order.role) if account is None else account.role)
         try:
@@ -132,7 +133,7 @@ class PlannedOrders(Part):
             return []
 
     async def _keep(self, orders: list[PlannedOrder]) -> None:
-        """On the disk first."""
+        """Save `orders` to disk, then use them."""
         text = json.dumps([asdict(one) for one in orders])
         await asyncio.to_thread(replace_file, self._file, text.encode())
         self._orders = orders
@@ -140,7 +141,7 @@ class PlannedOrders(Part):
 
 
 def _is_call(call: Any) -> bool:
-    """Nothing else goes to the local socket, where whoever shows no pass is root."""
+    """Whether `call` is well-formed. This matters: on the local socket, a request without a pass is root's."""
     if not isinstance(call, dict) or call.keys() != {"method", "path", "body"} or not isinstance(call["body"], dict):
         return False
     return call["method"] in ("POST", "PUT", "DELETE") and bool(_PATH.fullmatch(str(call["path"])))

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether the firewall of another server lets clients in.
 
-A server asks its own service over its loopback device, which every firewall lets through. So each server also connects
-to the next one, as clients do, and finds out if packets to a port that is served there are dropped on the way. And it
-asks the one before it what that has found out here.
+A server checks its own services over loopback, which every firewall lets through. So each server also connects to the
+next server, as a client would, to find served ports whose packets are dropped. It also asks the previous server what
+that server found out about this one.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from farmd.model.rules import Address, Protocol
 
 _LOOK_S = 30.0
 _FIRST_S = 3.0
-"""farmd starts again for each change of the configuration, which may have a new port."""
+"""The first check comes early: farmd restarts at each change of the configuration, which may have a new port."""
 _AGAIN_S = 5.0
-"""A port that does not answer is tried again so soon: the server may just be busy."""
+"""A silent port is tried again after this long: the server may just be busy."""
 _ANSWER_S = 3.0
 _MOST_PORTS = 16
 _SILENT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.ETIMEDOUT)
-"""How a firewall's "no" arrives. A refused connection comes from a service that listens on the VIP alone."""
+"""Errors that show a firewall. ECONNREFUSED does not: the service may listen on the VIP only."""
 
 
 class PortWatch(Part):
@@ -47,7 +47,7 @@ class PortWatch(Part):
         """Ports of the next server that do not answer."""
         self._found: list[ServiceData] = []
         self._heard: list[ServiceData] = []
-        """What the server before this one has found out here."""
+        """The closed ports of this server, as the previous server found them."""
 
     async def run(self) -> None:
         """Look until cancelled."""
@@ -73,7 +73,7 @@ class PortWatch(Part):
         self._closed = frozenset(closed)
 
     async def _ask(self, member: Member) -> list[ServiceData]:
-        """A cluster that was made by hand may have no way to ask."""
+        """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
         with suppress(FarmError):
             status: FarmStatus = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data
             return [one for one in status.get("ports", ()) if one.get("node") == self._config.me.name]
@@ -85,12 +85,12 @@ class PortWatch(Part):
             await asyncio.sleep(pause_s if silent else 0.0)
             silent = [port for port in silent if await _is_silent(member.addresses[0], port)]
         ring = others_in_turn(self._config, await self._engine.report())
-        return [*silent] if ring[:1] == [member] else []  # Else it has just died.
+        return [*silent] if ring[:1] == [member] else []  # If `member` has just died, its silence proves nothing.
 
 
 def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
-    """The other serving nodes: each is looked at by the one before it."""
-    if report.view is None or not config.filters:  # A balancer looks for itself.
+    """The other live nodes as a ring that begins after this node. Each node checks the next one."""
+    if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []
     heard = {peer.id for peer in report.peers if peer.state not in SILENT} & report.view.members
     others = [member for member in config.nodes if member.id in heard and member.id != config.me.id]

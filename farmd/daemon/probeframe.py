@@ -76,7 +76,7 @@ def _echo(version: int) -> bytes:
 
 
 def _error(flow: ProbeFlow) -> bytes:
-    """The path to the client does not take packets as long as ours (RFC 1191, RFC 8201); with the head of ours."""
+    """An ICMP error "packet too big" (RFC 1191, RFC 8201) that quotes the head of our packet to the client."""
     kind, code = (3, 4) if flow.vip.version == 4 else (2, 0)
     ours = struct.pack("!HHI", flow.vport, flow.port, 1)
     return struct.pack("!BBHI", kind, code, 0, 1280) + _ip(flow.vip, flow.client, PROTOCOL_NUMBER[flow.protocol], ours)

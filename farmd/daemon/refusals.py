@@ -24,10 +24,8 @@ def refuse_dark_groups(
 ) -> None:
     """Refuse an `action` that takes new clients away from `target`, if no other node of the view would serve a group.
 
-    `movable` are groups that go to another node then. `force` is how a person can have it all the same.
-
-    Raises:
-        Refused: it would; or there is no view, so nobody can say.
+    `movable` are groups that would move to another node. `force` tells a person how to override the refusal. Also
+    refused if there is no view, because then the outcome is unknown.
     """
     view = report.view
     if view is None:
@@ -46,16 +44,16 @@ def refuse_dark_groups(
 
 
 def refuse_dark_drain(config: FarmConfig, report: EngineReport, target: Member, movable: Collection[str]) -> None:
-    """The same for a drain. One that is drained itself may be the last that serves: not if all are drained.
+    """`refuse_dark_groups` for a drain. It judges by the view as it would be with `target` drained.
 
-    Raises Refused.
+    That matters because a drained node may still serve as the last one able to, but not if all nodes are drained.
     """
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
 
 
 def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collection[str] = ()) -> None:
-    """Refuse that this node leaves, if those who stay could not serve: too few voters, or nobody for a group.
+    """Refuse to let this node leave if too few voters would stay, or no node would serve a group.
 
     A farm that serves nobody already loses nothing, so then anybody may go.
 
@@ -66,7 +64,7 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
     if view is None or report.deadline_ns <= report.at_ns:
         return
     _refuse_minority(config, report)
-    after = replace(view, members=view.members - {me.id})  # Without it drained nodes may have to serve.
+    after = replace(view, members=view.members - {me.id})  # Once this node is gone, drained nodes may serve.
     for group in (group for group in config.groups if group.name not in movable):
         if view.weight(group.index, me.id) and not _served_without(after, group.index, me.id):
             raise Refused(
@@ -83,7 +81,7 @@ def _step(config: FarmConfig, group: str) -> str:
 
 
 def _refuse_minority(config: ClusterConfig, report: EngineReport) -> None:
-    """In the profile `available`, and with the third vote, the last of two serves without a majority."""
+    """Refuse if no majority of voters would stay. Profile `available` and the third vote need no majority."""
     me, majority = config.me, len(config.voters) // 2 + 1
     heard = {peer.id for peer in report.peers if peer.state not in SILENT} | {me.id}
     staying = config.voters & heard - {me.id}

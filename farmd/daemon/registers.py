@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """This server's part in the registers of the farm's mirrors (`farmd.registers.majority`).
 
-They are answered by a process of their own, as a takeover must not wait for a farmd that is being restarted. farmd
-keeps it running, and copies registers when the voters change or when this server's disk is a new one.
+A separate process serves the registers, because a takeover must not wait for a restarting farmd. farmd keeps that
+process running, and copies registers when the voters change or when this server's disk is new.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _NEW_DISK_S = 10.0
 
 
 class Registers(Part):
-    """Keeps the register service running, and this disk a full voter."""
+    """Keeps the register service running, and copies the registers to this server's disk if that is new."""
 
     def __init__(self, config: FarmConfig, keys: Path, launcher: Launcher, tell: TellEvent) -> None:
         self.name = "registers"
@@ -57,18 +57,18 @@ class Registers(Part):
 
     @staticmethod
     def are_here(config: FarmConfig) -> bool:
-        """Whether a module's mirror asks the voters. All members answer, as each may become one."""
+        """Whether a mirror uses the voters' registers. Then every member serves them: it may become a voter."""
         return any(module.pair is not None for module in config.modules) and bool(register_places(config))
 
     async def run(self) -> None:
-        """Keep the process until cancelled; it goes on."""
+        """Keep the register process running until cancelled. Cancelling leaves it running."""
         if await asyncio.to_thread(self._write_places):
-            with suppress(FarmError):  # It listens elsewhere, or is of another version.
+            with suppress(FarmError):  # The running process has another address or version.
                 await self._launcher.end(self._program)
         filling = asyncio.create_task(self._fill_disk(), name="registers of a new disk")
         try:
             while True:
-                if filling.done():  # The disk may have become a new voter's since.
+                if filling.done():  # Check again: this server may have become a voter since.
                     filling = asyncio.create_task(self._fill_disk(), name="registers of a new disk")
                 if await refusal(self._address, REGISTER_PORT, _LOOK_S) is not None:
                     try:
@@ -87,24 +87,24 @@ class Registers(Part):
         return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step) for text in found])
 
     async def before_roll(self, old: str | None, new: str) -> bool:
-        """This disk is about to have the roll `new`. False: not yet, as not all registers are where they belong."""
+        """Prepare for writing the roll `new` over `old`. False: not yet, because the registers could not be copied."""
         roll = read_roll(new)
         if old is None:
             is_first = roll.since == NO_BALLOT and all(len(voters) == 1 for voters in roll.lists)
             was_voter = self._me in roll.lists[0] and not is_first
             forgot = frozenset(voters for voters in roll.lists if was_voter and self._me in voters)
-            with suppress(OSError):  # A farm whose disks take nothing serves nevertheless.
+            with suppress(OSError):  # The farm must serve even if its disks refuse writes.
                 await asyncio.to_thread(self._disk.forget, forgot)
             return True
         if roll.since == NO_BALLOT or set(roll_for_registers(read_roll(old)).lists) <= set(roll.lists):
             return True
         if await self._copied(CopyRegisters(random_bits, roll.settled)):
             return True
-        # Where one server came or went, a majority of the new list knows what one of the old list has written.
+        # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
         return all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
 
     async def _fill_disk(self) -> None:
-        """Have all registers on this disk, if it is new."""
+        """If this disk is new, copy all registers to it."""
         with suppress(OSError, ValueError):  # Tried again soon.
             while await asyncio.to_thread(self._disk.forgot):
                 await asyncio.sleep(_NEW_DISK_S)
@@ -128,13 +128,13 @@ class Registers(Part):
         return True
 
     def _say(self, what: str, trouble: str) -> None:
-        """Once, not each time that it is tried again."""
+        """Note the trouble with `what`. It is logged only when it changes."""
         if trouble and trouble != self._trouble[what]:
             self._tell("registers.failed", trouble)
         self._trouble[what] = trouble
 
     def _write_places(self) -> bool:
-        """Where all voters are, also those that leave; whether the process must begin anew."""
+        """Write the addresses of all voters, former ones included. Returns whether the process must be restarted."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         known, place = self._folder / "places", self._folder / PLACE
         before = json.loads(known.read_text()) if known.exists() else {}
@@ -146,5 +146,5 @@ class Registers(Part):
 
 
 def _always_meet(one: Voters, other: Voters) -> bool:
-    """Any majority of one list shares a voter with any of the other."""
+    """Whether every majority of `one` shares a voter with every majority of `other`."""
     return len(one) // 2 + len(other) // 2 + 2 > len(one | other)

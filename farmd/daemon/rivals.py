@@ -22,15 +22,15 @@ from farmd.host.addresses import interface_of
 from farmd.model.interfaces import InterfaceFacts
 
 _HEAR_S = 0.2
-"""How long clients may believe another host that says that it has a VIP."""
+"""Pause before claims are read. Clients may believe a rival's claim for this long, until the farm answers it."""
 _RIVALS_S = 20.0
 """How often the network is asked whether another host has a VIP."""
 _MOVE_S = 5.0
-"""Within this time all nodes have moved the VIPs to the farm's other virtual MAC, and say the same."""
+"""Within this time all nodes have moved the VIPs to the farm's other virtual MAC."""
 _BELIEVED_S = 60.0
-"""How long after its last claim a host that has a VIP is a problem: about as long do neighbours believe it."""
+"""Seconds for which a rival stays a problem after its last claim. Neighbours believe a claim about this long."""
 _NAMED = 8
-"""So many hosts are named at a time: a forger may have any number of addresses."""
+"""At most this many hosts are tracked: a forger may have any number of addresses."""
 
 Who = TypeVar("Who")
 
@@ -43,13 +43,13 @@ class Offenders(Generic[Who]):
         self._seen_s: dict[Who, float] = {}
 
     def now(self) -> tuple[Who, ...]:
-        """They are a problem now."""
+        """The hosts that were seen within the last `shown_s`."""
         since_s = monotonic() - self._shown_s
         self._seen_s = {who: at_s for who, at_s in self._seen_s.items() if at_s > since_s}
         return tuple(self._seen_s)
 
     def see(self, who: Who) -> bool:
-        """It did it again. True: for the first time, so people should be told."""
+        """Note an offence by `who`. True if the host is new to the list, so that people should be told."""
         known = self.now()
         if who in known or len(known) < _NAMED:
             self._seen_s[who] = monotonic()
@@ -63,19 +63,19 @@ class Rivals:
         self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, tell: TellEvent
     ) -> None:
         self.config = config
-        """With the virtual MAC of now."""
+        """The configuration, with the virtual MAC that is in use now."""
         self._links = tuple(links)
         self._engine = engine
         self._tell = tell
         self._claim_ears: list[socket.socket] = []
         self._claims = select.epoll()
-        """Readable when one of them is. The kernel forgets those that are closed."""
+        """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
         self.seen = Offenders[claims.Claim](_BELIEVED_S)
         self._doubtful: dict[claims.Claim, float] = {}
         """Claims that VIPs are at the virtual MAC that is not used now, and when they were heard first."""
 
     def listen(self, names: Sequence[str], links: Iterable[InterfaceFacts]) -> None:
-        """Hear on the interfaces `names` who says that he has a VIP. `links`: of all that there are."""
+        """Listen on the interfaces `names` for hosts that claim a VIP. `links` describes all interfaces."""
         self._links = tuple(links)
         self._claim_ears = [
             ear for name in names for ear in claims.listen(name, (*self.config.vips, *self.config.me.addresses))
@@ -103,7 +103,7 @@ class Rivals:
             if found:
                 with suppress(FarmError):
                     await self._engine.ask("announce", claimed=True)
-            # In a directed farm a node may have a new MAC address. `rivals` knows them.
+            # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             found = self._believe(found) if config.delivery is not Delivery.DIRECTED else set()
             with suppress(FarmError):
                 if monotonic() >= ask_at_s:
@@ -112,12 +112,12 @@ class Rivals:
                     ask_at_s = monotonic() + _RIVALS_S
                     answers = await asyncio.to_thread(claims.rivals, config, self._links)
                     found |= {(vip, mac) for vip, macs in answers.items() for mac in macs}
-                # Else a view has just put another configuration in force, perhaps another delivery.
+                # Name no rivals if a view has just put another configuration in force: its delivery may differ.
                 if found and self._engine.goes_by_our_config(await self._engine.report()):
                     self._name_rivals(found)
 
     def _defend(self, stolen: Iterable[claims.Claim]) -> None:
-        """Say where this server is: what others send to its address goes to another host, heartbeats included."""
+        """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
                 self._tell("address.claimed", self.sentence(claim))
@@ -127,7 +127,10 @@ class Rivals:
                     wire.sendto(frame, (name, 0))
 
     def _believe(self, found: set[claims.Claim]) -> set[claims.Claim]:
-        """Those that no node of the farm has made. Nodes do not move to the other virtual MAC in the same moment."""
+        """The claims that come from outside the farm.
+
+        A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
+        """
         now_s, other = monotonic(), self.config.spare_mac
         for claim in found:
             if claim[1] == other:
@@ -143,7 +146,7 @@ class Rivals:
                 self._tell("vip.claimed", self.sentence(claim))
 
     def sentence(self, claim: claims.Claim) -> str:
-        """What such a host does."""
+        """The sentence that tells people about `claim`."""
         address, mac = claim
         if address in self.config.vips:
             return f"another host has {address}, too, and takes clients: {mac.hex(':')}"

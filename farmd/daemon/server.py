@@ -58,11 +58,11 @@ class Daemon:
         self.parts: list[Part] = []
         self.farm: LocalFarm | None = None
         self.guard = Authenticator()
-        """Knows callers from the network."""
+        """Identifies callers from the network."""
         self._config_path = config_path
         self._ending = Ending.STOPPED
         self.is_stopped = False
-        """By a signal, perhaps while it ends for another reason: this process must not become the next daemon."""
+        """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -83,18 +83,17 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> None:
-        """`reload` for files that somebody has edited here: refused if they leave out a member that is there."""
+        """`reload` for files that were edited on this server: refused if they leave out a live member."""
         self.reload(() if self.farm is None else await self.farm.there())
 
     def reload(self, there: Collection[NodeId] = ()) -> None:
-        """Have the configuration read again. A view puts it in force if all nodes must agree on the change; then, or
-        else at once, this process ends with `Ending.RELOAD`. `there`: members that must stay.
+        """Read the configuration again. `there`: members that it must not leave out.
 
-        A start is made to happen under traffic (the pins and the engine outlive this process), so a reload is a start
-        whose files were found valid beforehand.
+        If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
+        otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
+        because the pins and the engine outlive this process.
 
-        Raises:
-            FarmError: they are not; everything stays as it is.
+        Raises FarmError if the files are not valid; nothing changes then.
         """
         try:
             newest = None if farmfile.without_farm(self._config_path) else KeyedConfig.load(self._config_path)
@@ -146,17 +145,17 @@ class Daemon:
         for task in (*tasks, *ends[1:]):
             task.cancel()
         ended = await asyncio.gather(*tasks, *ends[1:], return_exceptions=True)
-        await served  # Ends by itself, requests under way first; if it could not start, this says why.
+        await served  # It ends after the open requests. If the API could not start, this raises the cause.
         for error in ended:
             if isinstance(error, Exception):
                 raise error
         return self._ending
 
     async def _serve(self, app: ASGIApp) -> None:
-        """The API on both sockets: for root and the group, and for farm-web.
+        """Serve the API on two sockets: the first for root and the group, the second for farm-web.
 
-        Every user of this server may open the second one, as everybody on the network may by farm-web: without a pass
-        it is good for nothing.
+        Every local user may open the second socket. That is safe: callers there need a pass, like callers from the
+        network.
         """
         network = api.from_network(app), network_socket(self.server.api_socket)
         async with asyncio.TaskGroup() as both:
@@ -179,7 +178,7 @@ class Daemon:
             try:
                 await part.run()
             except Exception as error:
-                # A full disk fails it each second: that must not push everything else out of the events.
+                # Log a repeated failure rarely: a full disk fails a part each second, which would flood the events.
                 if repr(error) != told or time.monotonic() - told_s > _TOLD_AGAIN_S:
                     told, told_s = repr(error), time.monotonic()
                     self.tell(f"{part.name}.failed", f"{part.name} failed inside farmd and begins again: {error!r}")

@@ -49,7 +49,7 @@ class ServerBackend:
         )
 
     async def status(self) -> FarmStatus:
-        """No farm, and every part."""
+        """The status of a server without a farm: only its parts."""
         nothing = FarmStatus(
             farm="",
             profile="",

@@ -29,9 +29,9 @@ from farmd.model.nodes import NodeId
 
 _LOOK_S = 1.0
 _STEPS = 4
-"""In which a node gets its share back after a slow start."""
+"""A slow start gives a node its share back in this many steps."""
 _WHOLE = 100
-"""The weight of the only node that has a group; any other would do."""
+"""The weight of a group's only owner. Any number above 0 would do."""
 
 
 class TellModule(Protocol):
@@ -51,7 +51,7 @@ class _Wish:
     since_s: float | None = None
     """Since when it is well again (the event loop's clock); None: it always was, as far as this farmd knows."""
     is_ordered: bool = False
-    """A person wants it so: nothing has failed."""
+    """A person ordered this; nothing has failed."""
 
 
 class Lowered(NamedTuple):
@@ -60,11 +60,11 @@ class Lowered(NamedTuple):
     before: int
     weight: int
     full: int
-    """What it comes back to."""
+    """The weight to return to."""
 
 
 class ModuleShares:
-    """What each module of this node wants, and the engine brought to it."""
+    """Tracks whether each module of this node wants clients, and tells the engine."""
 
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, tell: TellModule, note_others: Callable[[str, bool], None]
@@ -88,7 +88,7 @@ class ModuleShares:
             self._lowered = {name: Lowered(*known) for name, known in json.loads(self._path.read_text()).items()}
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
-        """This node shall have clients of `module`, or none."""
+        """Note whether this node shall have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 self._tell(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
@@ -100,7 +100,7 @@ class ModuleShares:
         self._begun.add(module.name)
 
     async def run(self) -> None:
-        """Bring the engine to what is wanted, and look again each second: another engine may have taken its place."""
+        """Tell the engine what is wanted. Check again each second, because a new engine may have started."""
         try:
             await self._follow()
         finally:
@@ -129,7 +129,7 @@ class ModuleShares:
             await self._weigh(group, wish, report, report.view.weights[group][me])
 
     async def _bring_pair(self, group: int, wish: _Wish, report: EngineReport) -> None:
-        """To take clients needs the register, which may be slow: other modules must not wait for that."""
+        """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
         if not wish.serves:
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
@@ -138,21 +138,21 @@ class ModuleShares:
             task.add_done_callback(lambda _: self._taking.remove(group))
 
     async def _take(self, group: int, name: str) -> None:
-        """A primary takes clients only if its data still count.
+        """Take the module's clients, unless the register says that the peer has taken over.
 
-        Else: 1. it is cut off, and the other node takes over; 2. it is back in the view before its mirror has heard of
-        that, takes the clients back, and answers them with old data.
+        Without that check: 1. This primary is cut off, and the peer takes over. 2. This node is back in the view before
+        its mirror has heard of that, takes the clients back, and answers them with old data.
         """
         is_replaced: bool | None = None
         with suppress(FarmError):
             is_replaced = await self.is_replaced[name]()
         with suppress(FarmError):
             report = await self._engine.report()
-            if is_replaced is None:  # A database must be able to restart while its store is away.
+            if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
                 is_replaced = others_serve(self._config, report, group)
             if not is_replaced and self._wishes[name].serves and self._engine.goes_by_our_config(report):
                 await own_group(self._engine, self._config, report, group, True)
-                if not self._wishes[name].serves:  # It has failed meanwhile, and gives them back at once.
+                if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
                     self._news.set()
 
     async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
@@ -169,7 +169,7 @@ class ModuleShares:
             well_s = inf if wish.since_s is None else asyncio.get_running_loop().time() - wish.since_s
             wanted = _warm_weight(full, well_s, module.slow_start_s) if well_s < module.slow_start_s else full
         elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
-            # Where everybody is hindered clients stay where they are; weight 0 sends them away even then.
+            # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.
             me = self._config.me.id
             is_last = report.view.weight(group, me) and hindrance_of(report, me, group) is Hindrance.NOT_WELL
             wanted = 0 if is_last else now
@@ -180,7 +180,7 @@ class ModuleShares:
             await self._keep(module.name, None)
 
     async def _keep(self, name: str, lowered: Lowered | None) -> None:
-        """On the disk, too: the next farmd has to know which weights are its own."""
+        """Remember a lowered weight, also on disk: the next farmd must tell it from a weight that a person set."""
         if self._lowered.get(name) == lowered:
             return
         self._lowered = {one: what for one, what in self._lowered.items() if one != name}
@@ -202,7 +202,7 @@ def others_serve(config: FarmConfig, report: EngineReport, group: int) -> bool:
 async def own_group(
     engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool
 ) -> None:
-    """One node has all clients of the group: see `owner_weights`. Asked for at once, they can all be in one view."""
+    """Ask for the weights of `owner_weights`. All requests go out at once, so that one view can hold them all."""
     wanted = owner_weights(config, report, group, serves=serves).items()
     asked = (
         engine.ask("request", kind="weight", member=member, weight=weight, group=group) for member, weight in wanted
@@ -211,10 +211,10 @@ async def own_group(
 
 
 def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serves: bool) -> dict[NodeId, int]:
-    """Where one node has all clients: the weights to ask for, by member.
+    """The weights to ask for, by member, in a group that one node serves alone.
 
-    The node that `serves` takes them from the node that had them; another node gives up its own at most. Without a
-    lease this node knows only what was, and another one may have taken over since.
+    If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
+    lease it asks for nothing: its view may be old, and another node may have taken over.
     """
     view, me = report.view, config.me.id
     if view is None or me not in view.members or report.deadline_ns <= report.at_ns:
@@ -224,7 +224,7 @@ def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serve
 
 
 def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:
-    """The weight of a node whose application is well again since `warm_s`: a quarter more with each quarter."""
+    """The weight of a node whose application has been well for `warm_s`. It rises in `_STEPS` equal steps."""
     step = min(int(_STEPS * warm_s / slow_start_s) + 1, _STEPS)
     return max(configured * step // _STEPS, min(configured, 1))
 

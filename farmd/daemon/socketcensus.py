@@ -20,9 +20,9 @@ from farmd.filter.sessions import sessions_since
 from farmd.host import sockets
 
 _EVERY_S = 5.0
-"""The kernel goes through its whole table of TCP sockets for it, which takes milliseconds."""
+"""Seconds between counts. For each, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
 _HOLDING_EVERY_S = 0.25
-"""While connections of moved buckets are waited for: a drain should end when the last one does."""
+"""The same while buckets are held: a drain should end as soon as its last connection does."""
 _SESSION_NS = 30_000_000_000
 """A UDP session that is silent for longer is over: QUIC's time-out is about this, and WireGuard's keep-alive 25 s."""
 
@@ -44,7 +44,7 @@ class SocketCensus(Part):
         self._moved.set()
 
     def lease_lost(self, epoch: int) -> None:
-        """Others may get this node's clients, and reset their connections with it."""
+        """The lease is lost: other nodes may take this node's clients and reset their connections."""
         self._old.begin(epoch)
         self._moved.set()
 
@@ -52,7 +52,7 @@ class SocketCensus(Part):
         """Count until cancelled."""
         while True:
             holding = False
-            with suppress(FarmError, OSError, RuntimeError):  # The last two: no descriptor, no thread to be had now.
+            with suppress(FarmError, OSError, RuntimeError):  # Out of descriptors or threads: try again later.
                 holding = await self._count(await self._engine.report())
             await is_set_within(self._moved, to_next(_HOLDING_EVERY_S if holding else _EVERY_S))
             self._moved.clear()
@@ -62,16 +62,17 @@ class SocketCensus(Part):
         if not self._engine.goes_by_our_config(report):
             return False
         census = await asyncio.to_thread(self._look, report)
-        # The ballot says "unless buckets have moved meanwhile".
+        # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
-        if census.established or census.whole:  # "None are left" is said when it is certain.
+        if census.established or census.whole:  # Report zero connections only when that is certain.
             await self._engine.ask("connections", established=census.established, held=census.held, ballot=ballot)
         if any(census.forgettable):
             # No SYN passes in a held bucket, so an empty one stays empty.
             planes = [f"{plane:x}" for plane in census.forgettable]
             await self._engine.ask("forget-held", planes=planes, ballot=ballot)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
-        is_fresh = any(plane.fresh for plane in report.planes)  # New clients may wait for what NAT does with them.
+        # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
+        is_fresh = any(plane.fresh for plane in report.planes)
         return any(plane.held for plane in report.planes) or (is_fresh and (is_new or self._nat.finds))
 
     def _look(self, report: EngineReport) -> Census:

@@ -29,7 +29,7 @@ from farmd.model.rules import at_port
 from farmd.model.view import NO_CONFIG, ConfigId
 
 SEND_ERRORS = "send-errors"
-"""Beside the reasons in `EngineReport.dropped`: what we could not send, not what we did not accept."""
+"""A key in `EngineReport.dropped`. Unlike the other keys, it counts datagrams that could not be sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
 
 
 def _health_url(place: Listen) -> str:
-    """The farm's health URL, as this node listens for it; the rules' begin with it."""
+    """The farm's health URL on this node. The health URLs of rules begin with it."""
     return f"http://{at_port(place.address, place.port)}/health"
 
 
@@ -152,7 +152,7 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member) -> Iterato
 
 
 def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """This node lacks what is in force, a new farm.toml waits for somebody, or the farm has never been."""
+    """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
     view, me = report.view, config.me
@@ -174,7 +174,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
         )
         return
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}
-    names = {node: name for node, name in names.items() if node not in away}  # They fetch it when they are back.
+    # Absent nodes fetch it when they are back.
+    names = {node: name for node, name in names.items() if node not in away}
     newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
@@ -242,7 +243,10 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
 
 
 def _member_problems(config: FarmConfig, member: MemberData, *, is_needed: bool) -> Iterator[ProblemData]:
-    """Why a member does not serve, as far as this node can tell. `is_needed`: nobody could take it out now."""
+    """Why a member does not serve, as far as this node can tell.
+
+    `is_needed`: this node has no lease, so it must not advise removing the member.
+    """
     if member["state"] in (MemberState.FAILED, MemberState.UNSEEN):
         yield ProblemData(
             severity="error" if member["state"] == MemberState.FAILED else "warning",

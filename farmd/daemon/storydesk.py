@@ -35,10 +35,10 @@ from farmd.stories.sentence import LEFT, news, tell
 from farmd.stories.timeline import silence, timeline
 
 _LOOK_S = 0.5
-"""While a story goes on."""
+"""Seconds between checks while a story is open."""
 _IDLE_S = 60.0
 _ANSWER_S = 2.0
-"""For another node: a story does not wait for one that is gone."""
+"""Seconds to wait for another node's answer: a story must not wait for a dead node."""
 _BOOT_MS = 120_000
 """From a server's start until it can take a module over."""
 _MOST_EVENTS = 1000
@@ -83,7 +83,7 @@ class StoryDesk(Part):
             self._put_down()
 
     def _take_up(self) -> None:
-        """Go on where the last farmd was: it may have ended with its server, which the story is about."""
+        """Resume the last farmd's unfinished stories. They may be about the very shutdown that ended that farmd."""
         with suppress(OSError, LookupError, TypeError, ValueError):
             kept = json.loads(self._unfinished.read_text())
             self._unfinished.unlink()
@@ -109,7 +109,7 @@ class StoryDesk(Part):
                 await self._write(draft)
 
     async def show(self) -> PartStatus:
-        """The newest stories of this node that nobody wanted: a night of orders must not hide a failure."""
+        """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
         problems = []
         if self._unsent:
             step = "Mend that, then run `farmctl story test`"
@@ -120,7 +120,7 @@ class StoryDesk(Part):
     # -- telling ----------------------------------------------------------------------------------------------------
 
     async def _write(self, draft: Draft) -> None:
-        """Ask everybody, keep the story, and tell people what is new, unless one of them wanted it."""
+        """Compose the story from all nodes and save it. Unless a person ordered the move, tell people what is new."""
         story = await self._compose(draft)
         await asyncio.to_thread(self._keep, story)
         new = "" if story["ordered"] else news(draft, story["text"])
@@ -143,7 +143,7 @@ class StoryDesk(Part):
         answers = await self._ask_others(f"/v1/testimony?since={since_ms}&until={until_ms}") if ask else {}
         starts = {me: up_since_ms()}
         for node, said in answers.items():
-            with suppress(LookupError, TypeError, ValueError):  # Of another version: the story goes without it.
+            with suppress(LookupError, TypeError, ValueError):  # The node has another version: leave it out.
                 ahead_ms = int(said["now_ms"]) - (until_ms + _now_ms()) // 2
                 moments += moments_of(node, said["events"], self._names, ahead_ms)
                 starts[node] = int(said["up_since_ms"]) - ahead_ms
@@ -151,7 +151,7 @@ class StoryDesk(Part):
             if at_ms > draft.began_ms - _BOOT_MS:
                 kind = "server.started" if at_ms > draft.began_ms else "server.young"
                 moments.append(Moment(node, at_ms, kind, "starts anew"))
-        if draft.is_over:  # Of those who were lost, also what they did when they came back, but for their modules.
+        if draft.is_over:  # Cut off what came later, except what lost nodes did at their return, modules aside.
             until_ms = draft.last_ms + QUIET_MS
             gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}
             moments = [one for one in moments if one.at_ms <= until_ms or (one.node in gone and not one.module)]
@@ -186,7 +186,7 @@ class StoryDesk(Part):
         )
 
     async def _hear_late(self, node: str) -> None:
-        """A node is back: it may say what happened to it."""
+        """`node` is back: compose again the stories that lack its side."""
         for story in self._kept():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
@@ -197,13 +197,13 @@ class StoryDesk(Part):
                 first = (one for one in self._daemon.events.since(number - 1, 1) if one["id"] == number)
                 began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
                 if began is None or began.module != module:
-                    continue  # The events are gone, or the rule is a module's by now: it was told with more.
+                    continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
                 await asyncio.to_thread(self._keep, await self._compose(draft))
 
     async def _send(self, story: StoryData) -> bool:
-        """Whether anybody has it."""
+        """Send the story by mail and webhooks. False if all of them failed."""
         notify = self._config.notify
         if notify is None:
             return True
@@ -222,7 +222,7 @@ class StoryDesk(Part):
     # -- keeping ----------------------------------------------------------------------------------------------------
 
     def _keep(self, story: StoryData) -> None:
-        with suppress(OSError):  # A full disk: the event and the message tell it all the same.
+        with suppress(OSError):  # If the disk is full, the event and the message still tell the story.
             self._folder.mkdir(parents=True, exist_ok=True)
             replace_file(self._folder / f"{story['id']}.json", json.dumps(story).encode())
             for old in self._files()[:-_KEPT]:
@@ -297,7 +297,7 @@ def _brief(story: StoryData) -> StoryData:
 
 
 def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
-    """All stories, but not what a lost node says of its own end if others tell that too: they saw more."""
+    """`stories` without a lost node's story of its own end, if another node tells it, too, and so saw more."""
 
     def is_told_better(one: StoryData) -> bool:
         teller = one["id"].rpartition("-")[0]

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps one engine running and the line to it open.
 
-An engine that already runs is taken over as it is: it outlives its daemon, which is why restarting farmd loses no
-packet. If the filter's maps are new, another one takes its place (`farmd.cluster.engine.succession`). Only one that
-runs with another configuration is asked to leave, in the planned way, and replaced.
+An engine that already runs is taken over as it is. It outlives its daemon, so restarting farmd loses no packet. If the
+filter's maps are new, a new engine succeeds the old one (`farmd.cluster.engine.succession`). Only an engine with
+another configuration or version is asked to leave the farm, in the planned way, and replaced.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ _ENGINE = "the membership engine"
 _RESTART_PAUSE_S = 1.0
 _REPLACE_TIMEOUT_S = 10.0
 _HEIR_S = 5.0
-"""An engine that has taken another's place answers by then, or it never will."""
+"""Seconds to wait for the answer of an engine that has succeeded another."""
 _FIRST_S = 3.0
-"""After farmd's start, questions wait so long for the first engine: it has usually been running all the time."""
+"""Seconds after farmd's start for which questions wait until the engine is found. Usually it runs already."""
 
 
 class EngineSupervisor:
-    """Owns the engine process's coming and going; `report` and `ask` go to whichever runs."""
+    """Starts and replaces the engine process. `report` and `ask` go to the engine that runs now."""
 
     def __init__(
         self,
@@ -84,11 +84,11 @@ class EngineSupervisor:
         self._writing: asyncio.Task[None] | None = None
         self._disk = asyncio.Lock()
         self.glance = SharedAnswer(self.report, 0.0).get
-        """`report`, shared by all who ask in the same moment: dozens of modules look twice a second."""
+        """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
         self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
-        """Does what must be done before another roll takes the place of the disk's. False: it is not done yet."""
+        """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
         self.leaving = False
-        """Set before asking for a planned leave: the engine's end is then the wanted end."""
+        """Set before asking for a planned leave, so that the engine is not started again when it ends."""
 
     async def run(self) -> None:
         """Keep an engine until it leaves the farm on request."""
@@ -130,12 +130,12 @@ class EngineSupervisor:
         return replace(report, view=view, planes=(report.planes + (CLOSED,) * groups)[:groups])
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
-        """The view has our configuration, so its groups and buckets are ours; or there is none yet."""
+        """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
         return report.view is None or report.view.config_id == self._configs.current.id
 
     def _tell_process(self, what: str, text: str) -> None:
         if what == "started":
-            self._maps_are_new = False  # It has opened those of now.
+            self._maps_are_new = False  # A new engine has opened the present maps.
         self._tell(f"engine.{what}", text)
 
     def _hear(self, event: dict[str, Any]) -> None:
@@ -145,7 +145,7 @@ class EngineSupervisor:
             self._on_event(event)
 
     async def _keep_roll(self) -> None:
-        """Write the voters' roll if the engine waits for that. It goes on meanwhile, by the view that it has."""
+        """Write the voters' roll if the engine waits for that. Meanwhile the engine serves by its present view."""
         async with self._disk:
             with suppress(FarmError):  # The engine is gone; the next one asks again.
                 while (text := (await self.ask("unwritten"))["roll"]) is not None:
@@ -163,16 +163,16 @@ class EngineSupervisor:
                 self._tell("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)
                 return
-            # It has none, so it would start again as it did now. Serving counts more than that.
+            # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
             self._tell("voters.not-kept", f"the list of voters is kept in memory only: {error}")
         await self.ask("written", roll=text)
 
     async def go_on_alone(self) -> None:
-        """Have this node decide alone who serves: the other voters are lost.
+        """Make this node the only voter: the other voters are lost.
 
-        One of two may serve already, by the third vote or the gateway's word. Its clients notice nothing. Else another
-        engine begins, which knows nothing else. Raises Refused if there is a majority, KernelError if the disk does not
-        take it.
+        In a farm of two the node may serve already, by the third vote or the gateway's word; its clients then notice
+        nothing. Otherwise the engine is ended, and the next engine begins with the new roll. Raises Refused if there is
+        a majority, KernelError if the roll cannot be written.
         """
         link = await self._running()
         report, me = await _report(link), self._config.me
@@ -203,7 +203,7 @@ class EngineSupervisor:
         return self._link
 
     async def offer(self, link: Line | None = None) -> None:
-        """Tell the engine what is in farm.toml now. What it cannot use does not come into force, and it serves on."""
+        """Offer the present farm.toml to the engine. If the engine cannot use it, it serves on with the old one."""
         link = link or await self._running()
         try:
             await link.ask("offer", **self._configs.offer())
@@ -212,11 +212,11 @@ class EngineSupervisor:
             await link.ask("offer", **self._configs.offer(newest=False))
 
     def _go_back(self) -> None:
-        """An engine begins with farm.toml as it is: somebody may have edited that since farmd read it."""
+        """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
         with suppress(FarmError):
             now, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
             if (fingerprint(now), now.port, now.me) == (fingerprint(ours), ours.port, ours.me):
-                return  # Something else keeps it from starting.
+                return  # No edit keeps the engine from starting.
         with suppress(FarmError):
             if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
                 self._tell("configuration.edited", f"no engine can begin with farm.toml as it was edited: {edit}")
@@ -240,7 +240,7 @@ class EngineSupervisor:
             return False
         except (FarmError, KeyError, TypeError, ValueError) as error:
             reason = f"it does not speak our version ({error})"
-        self._maps_are_new = False  # The next engine opens those of now.
+        self._maps_are_new = False  # The next engine opens the present maps.
         self._tell("engine.replaced", f"{reason}: it leaves the farm, a new one joins")
         with suppress(FarmError):
             await link.ask("request", kind="leave")
@@ -269,8 +269,8 @@ class EngineSupervisor:
             await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex())
 
     async def _hand_over(self, link: Line) -> bool:
-        """Let another engine take this one's place; whether it did. The farm does not notice."""
-        self._link = link  # It serves until then.
+        """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
+        self._link = link  # The old engine answers until then.
         try:
             await link.ask("hand-over", within_s=2 * LOAD_S, path=os.environ.get("PYTHONPATH", ""))
         except DaemonUnreachable:

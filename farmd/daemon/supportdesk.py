@@ -22,11 +22,11 @@ from farmd.model.callers import AccessRole
 
 _COMMAND_S = 15.0
 _SERVER_S = 80.0
-"""The commands of one server take seconds, on a busy one more."""
+"""Seconds to wait for all commands of one server. They are slow on a busy server."""
 _SPARE_S = 15.0
-"""For the way back, and for a command that does not end at once."""
+"""Seconds of that kept in reserve, for sending the answer and for a command that is slow to end."""
 _MOST_CHARACTERS = 1 << 20
-"""Of each answer; its end is kept, where the newest is."""
+"""Limit for each command's output. The end is kept, because it is the newest part."""
 _FARMCTL = {
     "status.txt": "status",
     "status.json": "status --json",
@@ -91,7 +91,7 @@ class SupportDesk(Part):
         return {"name": f"{folder}.tar.gz", "file": file, "nodes": list(texts), "silent": silent}
 
     async def _collect(self, _: Request) -> Mapping[str, str]:
-        """One command after the other: clients are served meanwhile. A slow server tells what it can in time."""
+        """Run the commands one at a time, to spare the clients. A slow server skips those that it has no time for."""
         end_s = time.monotonic() + _SERVER_S - _SPARE_S
         async with self._one_at_a_time:
             return {name: await _answer(argv, end_s - time.monotonic()) for name, argv in self._commands.items()}

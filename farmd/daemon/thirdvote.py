@@ -30,7 +30,7 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 
 _POLL_S = 1.0
-"""Besides being told; another engine may have started."""
+"""Seconds between questions to the engine when it tells nothing: a new engine may have started."""
 _ANSWER_S = 3.0
 
 
@@ -40,7 +40,7 @@ class VoteKeeper(Part):
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, lockout: Lockout, gives_way: Callable[[], bool]
     ) -> None:
-        """`gives_way`: this server serves alone, and the other one should."""
+        """`gives_way` says whether this server serves alone although the peer should."""
         self.name = "third_vote"
         self._gives_way = gives_way
         self._config = config
@@ -53,11 +53,11 @@ class VoteKeeper(Part):
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
 
     def look(self) -> None:
-        """The engine wants something else than before."""
+        """Wake up: the engine has begun or ceased to want the vote."""
         self._news.set()
 
     async def show(self) -> PartStatus:
-        """Whether it answers: people must know that before they need it."""
+        """Whether the store answers. People must know that before a failover needs it."""
         data = (ThirdVoteData(store=self._config.third_vote, answers=not self._trouble),)
         if not self._trouble:
             return PartStatus(data)
@@ -80,7 +80,7 @@ class VoteKeeper(Part):
             await asyncio.sleep(_POLL_S / 10)
 
     async def _serve(self, store: RegisterStore) -> None:
-        """One engine."""
+        """Get the vote for one engine. Returns when another engine has started."""
         voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
         first = await self._engine.ask("vote")
         commands = voice.want(boot_ns(), first["wanted"] and await self._lockout.may_be_alone())
@@ -100,7 +100,7 @@ class VoteKeeper(Part):
             commands = voice.want(boot_ns(), wanted, gives_way=self._gives_way())
 
     async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
-        """Do it, and say what comes next; nothing does until a grant has reached the engine."""
+        """Carry out `command`, and return the commands that follow from the result."""
         if isinstance(command, GrantVote):
             await self._engine.ask("vote", until_ns=command.until_ns)
             return []
@@ -113,12 +113,12 @@ class VoteKeeper(Part):
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
-        """One question at a time: a folder on a file server that hangs keeps its thread, and farmd has few."""
+        """Ask the store, one question at a time: a hanging file server blocks a thread, and farmd has few."""
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(asyncio.to_thread(self._ask, store, command))
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
                 return self._asking.result()
-            self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Nobody waits for it.
+            self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
         raise no_answer(self._config.third_vote, f"nothing came within {_ANSWER_S:g} s")
 
     def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
@@ -126,7 +126,7 @@ class VoteKeeper(Part):
             self._held = store.read(self._register)
             self._marks.check(self._held)
             record = _record(self._held)
-            if self._marks.is_old(self._held):  # Whoever has the vote keeps it for as long as it was granted.
+            if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
                 self._swap(store, replace(record, count=record.count + 1))
             return _record(self._held)
         return _record(self._held) == command.old and self._swap(store, command.new)
@@ -158,11 +158,14 @@ async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) 
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """Which keys wrote the record: a server that was removed does not know those of now, and gets no vote."""
+    """Fingerprints of the cluster's keys, which show which keys wrote the vote's record.
+
+    A removed server does not know the present keys, so it gets no vote.
+    """
 
     now: str = ""
     others: frozenset[str] = frozenset()
-    """Of keys that are in use, too, while they change."""
+    """Marks of all keys in use; there are several while the keys change."""
     former: frozenset[str] = frozenset()
 
     @classmethod
@@ -178,13 +181,13 @@ class Marks:
         return cls(_mark(ring.keys[ring.active]), others, frozenset(former - others))
 
     def check(self, held: StoredValue) -> None:
-        """Raises Refused if the record is by keys that this server never had."""
+        """Raises Refused if the record was written with keys that this server never had."""
         if self._of(held) not in {"", self.now, *self.others, *self.former}:
             step = "Let it join again: see `farmctl replace`. If both servers say so, delete the record in the store"
             raise Refused("this server", "the cluster has newer keys, so it is out and gets no vote", step)
 
     def is_old(self, held: StoredValue) -> bool:
-        """The record is by keys that the cluster had before, so that who is out would still know them."""
+        """Whether the record was written with former keys, which a removed server still knows."""
         return self._of(held) in self.former
 
     @staticmethod
@@ -198,7 +201,7 @@ def _mark(key: bytes) -> str:
 
 
 def _record(held: StoredValue) -> VoteRecord:
-    """ValueError for what is none of ours."""
+    """Parse the stored record. Raises ValueError if the store holds something else."""
     if not held.data:
         return VoteRecord()
     try:

@@ -25,7 +25,7 @@ _TRY_S, _CONNECT_S = 10.0, 0.5
 
 
 class UnservedRules:
-    """What is known of them from one look to the next."""
+    """Finds these rules, and remembers them from one check to the next."""
 
     def __init__(
         self,
@@ -40,11 +40,11 @@ class UnservedRules:
         self._listeners = listeners
         self._tell = tell
         self.silent: tuple[Rule, ...] = ()
-        """They have clients here and nobody who serves them."""
+        """Rules that have clients on this node, but no service."""
         self.untold: tuple[Rule, ...] = ()
-        """Those of them that the engine does not miss, as nobody has ever listened for them here."""
+        """The silent rules that the engine does not report as missing, because they never had a listener here."""
         self._missed: tuple[Rule, ...] = ()
-        """Nobody serves them since people were told so; their clients may be elsewhere by now."""
+        """Rules that were reported as silent and still have no service. Their clients may be elsewhere by now."""
         self._tried: dict[Rule, tuple[bool | None, float]] = {}
         self._moving = {group.index for group in config.groups if group.name in config.single}
         self._listener_memory = None
@@ -61,14 +61,14 @@ class UnservedRules:
             report = await self._engine.report()
             has_clients = _has_clients(report, self._config)
             empty = await self._without_led(empty, has_clients)
-            # Of an application that is gone the engine knows only the port whose client came first.
+            # When an application ends, the engine learns only of the port that a client tried first. Tell it the rest.
             gone = {rule.group for rule in self._config.rules if rule.index in report.missing} - self._moving
             known = {
                 rule.index
                 for rule in empty
                 if has_clients(rule) or rule.group in gone or self._gets_clients_soon(report, rule)
             }
-            if known - report.missing.keys():  # At night there may be no client at all.
+            if known - report.missing.keys():  # Do not wait for a client: at night none may come.
                 await self._engine.ask("silent", rules=sorted(known))
                 report = await self._engine.report()
             missing = report.missing
@@ -83,15 +83,15 @@ class UnservedRules:
         self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.untold)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:
-        """This node waits to be let in. The others must know before that what it cannot serve."""
+        """Whether this node waits to be let in and will then get clients of `rule`. Peers must know of a gap before."""
         me = self._config.me.id
         is_in = report.view is not None and me in report.view.members
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
         return not is_in and has_share and hindrance_of(report, me, rule.group) is Hindrance.NONE
 
     async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
-        """A service that only NAT leads to has no socket for the VIP: ask as a client would."""
-        # If the service runs on one server at a time, another one might answer.
+        """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""
+        # Skip a module that runs on another server now: that server would answer.
         here = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]
         answers = {rule: await self._answers(rule) for rule in here}
         led = [rule for rule, answer in answers.items() if answer]
@@ -101,7 +101,7 @@ class UnservedRules:
         return tuple(rule for rule in empty if rule not in led)
 
     async def _answers(self, rule: Rule) -> bool | None:
-        """Whether a process accepts connections nevertheless; None: this host cannot tell. Remembered for a while."""
+        """Whether a connection to the rule's VIP is accepted; None: this host cannot tell. Cached for `_TRY_S`."""
         answered, at_s = self._tried.get(rule, (None, -_TRY_S))
         if monotonic() - at_s >= _TRY_S:
             answered = None
@@ -113,6 +113,6 @@ class UnservedRules:
 
 
 def _has_clients(report: EngineReport, config: FarmConfig) -> Callable[[Rule], bool]:
-    """Elsewhere a service may rest: the node is cut off or drained, or the service's module is not well."""
+    """A test whether this node gets clients of a rule. Without clients, a rule needs no service here."""
     view = report.view if report.deadline_ns > report.at_ns else None
     return lambda rule: view is not None and view.weight(rule.group, config.me.id) > 0

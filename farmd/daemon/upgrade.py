@@ -23,19 +23,19 @@ from farmd.host.launch import Launcher
 
 _SCRIPT = Path("/usr/lib/farmd/upgrade-server")
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
-"""Of the installed package's files, as they stand in the package."""
+"""Checksums of the installed package's files."""
 _MOST_BYTES = 200 << 20
 _PIECE_BYTES = 1 << 20
 UNIT = "farm-upgrade"
 UNIT_OF_ALL = "farm-upgrade-all"
-"""Runs `farmctl upgrade` for somebody at the console. It goes on when farmd is restarted."""
+"""The unit that runs `farmctl upgrade` for a person at the console. It survives restarts of farmd."""
 _ALL, _PROGRESS = "all.deb", "progress"
-"""What that installs, and what it says."""
+"""The package that `UNIT_OF_ALL` installs, and the file with its output."""
 _LAST_WORDS = ("all servers ", "farmctl: ")
-"""How its last line begins, if all went well and if not."""
+"""How the last line of that output begins after success, and after failure."""
 _LOOK_S = 5.0
 _COMING = "coming.deb"
-"""Apart from the package that is being installed: two administrators may upgrade at once."""
+"""The file for an upload. It is not the file being installed, because two administrators may upgrade at once."""
 
 
 class PackageUpgrade(Part):
@@ -53,7 +53,7 @@ class PackageUpgrade(Part):
         self._tell = tell
 
     async def run(self) -> None:
-        """Tell how an upgrade of all servers has ended that somebody ordered here at the console."""
+        """Log the end of each upgrade of all servers that was ordered at this server's console."""
         seen = self._last_said()
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -136,15 +136,15 @@ class PackageUpgrade(Part):
         return [str(script), str(self._folder)]
 
     def _whole(self, sha256: str) -> Path:
-        """The package that has come. Move it away at once: another may come. Raises Refused."""
+        """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
         package = self._folder / _COMING
         if not package.exists() or hashlib.sha256(package.read_bytes()).hexdigest() != sha256:
             raise Refused("the package", "it has not come whole", "Send it again")
         return package
 
     async def _check(self) -> None:
-        """Raises Refused unless what has come can be installed."""
-        # `dpkg-deb --field` gives the files that it unpacks to root, which farmd's service may not.
+        """Raises Refused unless the uploaded package can be installed."""
+        # Not `dpkg-deb --field`: it changes the owner of unpacked files to root, which farmd's service may not do.
         control = ["sh", "-c", 'dpkg-deb --ctrl-tarfile "$0" | tar -xO ./control', str(self._folder / _COMING)]
         if "Package: farmd" not in (await command.run(control, "Upgrade this server by hand")).output.splitlines():
             raise Refused("the file", "it is no package of farmd", "Name the one that `make deb` has written")
