@@ -25,14 +25,14 @@ _ADVERTISED_AT = 14 + 40 + 24
 _TARGET_MAC_OPTION = 2
 _ICMPV6, _ADVERTISEMENT = 58, 136
 _AT_ONCE = 64
-"""Of a flood no more is read in one turn."""
+"""At most this many frames are read from a socket in one turn, in case of a flood."""
 
 Claim = tuple[Address, bytes]
-"""A VIP, and the MAC address at which somebody says that it is."""
+"""A VIP, and the MAC address that some host announces for it."""
 
 
 def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
-    """Sockets with what comes in by `interface` and may claim one of `vips` unasked. Raises KernelError."""
+    """Sockets that receive the frames on `interface` that may claim one of `vips`. Raises KernelError."""
     from_vip: list[Instruction] = [(LOAD_WORD, 0, 0, 28)]
     for vip in vips:
         if isinstance(vip, IPv4Address):
@@ -51,9 +51,9 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
 
 
 def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]) -> tuple[set[Claim], set[Claim]]:
-    """What was said since the last call that is not as the farm's nodes say it now; not all of a flood.
+    """The foreign claims heard since the last call: first those for VIPs, then those for this server's addresses.
 
-    First about VIPs, then about this server's own addresses. `own` are its MAC addresses.
+    `own` are this server's MAC addresses. Of a flood only a part is read.
     """
     found = set()
     for ear in ears:
@@ -61,7 +61,7 @@ def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[byt
             for _ in range(_AT_ONCE):
                 found.add(read_claim(ear.recv(_FRAME_BYTES), (*config.vips, *config.me.addresses)))
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
-    # In a directed farm any node announces its own address. For ARP the filter has left these frames out.
+    # In a directed farm every node announces VIPs at its own MAC. The filter hides those frames only for ARP.
     versions = (4,) if config.delivery is Delivery.DIRECTED else (4, 6)
     about_vips = {one for one in found if one and one[0] in config.vips}
     return {one for one in about_vips if one[1] != config.virtual_mac and one[0].version in versions}, stolen
@@ -73,7 +73,7 @@ def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address,
     own = next((address for address in config.me.addresses if isinstance(address, IPv6Address)), None)
     farm = {config.virtual_mac, config.spare_mac}
     for link in links:
-        if config.delivery is Delivery.DIRECTED:  # Other members rightly announce VIPs at their own.
+        if config.delivery is Delivery.DIRECTED:  # Peers rightly announce VIPs at their own MAC addresses.
             others = [address for member in config.members if member != config.me for address in member.addresses]
             farm |= set().union(*claims(others, link, own).values())
         for vip, macs in claims(config.vips, link, own).items():

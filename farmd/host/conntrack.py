@@ -73,7 +73,7 @@ def ipvs_untracked() -> bool:
         tracked = Path("/proc/sys/net/ipv4/vs/conntrack").read_text().strip()
         services = Path("/proc/net/ip_vs").read_text()
     except OSError:
-        return False  # It is not loaded.
+        return False  # IPVS is not loaded.
     return tracked == "0" and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
 
 
@@ -93,7 +93,7 @@ def _read(vips: set[bytes]) -> Iterator[ClientConnection]:
 
 
 def _is_open(data: bytes, places: dict[int, tuple[int, int]]) -> bool:
-    """Whether it still needs segments: entries outlive their connections by minutes."""
+    """Whether the entry's connection is still open: entries outlive their connections by minutes."""
     if _STATE not in places:
         return False
     tcp = next((begin, until) for _, begin, until in attributes(data, *places[_STATE]))

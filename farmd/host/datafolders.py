@@ -32,7 +32,7 @@ from farmd.host.cgroups import group_of, mount
 
 _CONTAINERS = ("/var/lib/containers", "/var/lib/docker")
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
-"""What is below these is made anew, or is the same on each server."""
+"""Files below these folders are made anew, or are the same on each server."""
 _NETWORK = ("ceph", "cifs", "fuse.glusterfs", "gfs2", "nfs", "nfs4", "ocfs2", "smb3")
 _SHARED = ("/", "/home", "/mnt", "/opt", "/srv", "/var", "/var/lib", "/var/log")
 """Folders that belong to no single service."""
@@ -84,7 +84,7 @@ def linked(folders: Sequence[str]) -> list[str]:
 
 
 def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
-    """Where each is, whatever links lead there, and whether it is a mount point. One that is missing is made."""
+    """The real path of each folder, and whether it is a mount point. Missing folders are made."""
     found = [os.path.realpath(folder) for folder in folders]
     for folder in found:
         os.makedirs(folder, exist_ok=True)
@@ -92,7 +92,7 @@ def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
 
 
 def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:
-    """The bytes that the files in `folders` use. After `within_s` seconds those that were found by then."""
+    """The bytes that the files in `folders` use. After `within_s` seconds, the sum so far."""
     end_s, used = time.monotonic() + within_s, 0
     for folder in {os.path.realpath(one) for one in folders}:
         for place, _, files in os.walk(folder):
@@ -105,10 +105,10 @@ def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:
 
 
 def origin(folders: Sequence[str]) -> tuple[int, bool]:
-    """When the oldest file that stands directly in `folders` was written, and whether a program works there.
+    """When the oldest file directly in `folders` was written, and whether a program works there.
 
-    In microseconds since 1970: copies of each other have the same. 0 if there is none. Whole seconds do not count: so
-    have packages dated their files, on each server.
+    The time is in microseconds since 1970, 0 if there is no file. Copies of the same data have the same time. Files
+    dated to a whole second are ignored: they come from packages, and are alike on every server.
     """
     real = [Path(os.path.realpath(one)) for one in folders if os.path.isdir(one)]
     written = [entry.stat().st_mtime_ns // 1000 for one in real for entry in os.scandir(one) if entry.is_file()]
@@ -121,7 +121,7 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
 
 
 def _links(folder: str) -> Iterator[str]:
-    """In the folder itself, and one level below."""
+    """The symbolic links in `folder` and one level below it."""
     with suppress(OSError):
         for entry in list(os.scandir(folder)):
             if entry.is_symlink():
@@ -132,7 +132,7 @@ def _links(folder: str) -> Iterator[str]:
 
 
 def _is_new(folder: str, found: Iterable[str]) -> bool:
-    """It may hold data, and is neither in one of `found` nor around it."""
+    """Whether `folder` may hold data, and neither lies in nor contains a folder of `found`."""
     real = Path(os.path.realpath(folder))
     known = [Path(os.path.realpath(one)) for one in found]
     if not os.path.isdir(real) or _is_elsewhere(real):
@@ -142,7 +142,7 @@ def _is_new(folder: str, found: Iterable[str]) -> bool:
 
 
 def _is_elsewhere(folder: Path) -> bool:
-    """It is on a file system that other servers have, too."""
+    """Whether `folder` is on a network file system."""
     mounts = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
     kinds = {Path(place): kind for _, place, kind, *_ in mounts}
     return next(kinds[one] for one in (folder, *folder.parents) if one in kinds) in _NETWORK
@@ -155,7 +155,7 @@ def _processes(pid: int) -> list[str]:
 
 
 def _written(processes: Iterable[str]) -> Iterator[str]:
-    """Files that these have open and write to. What is only added to is a log for people."""
+    """Files that `processes` have open for writing. Files opened for appending are taken for logs and left out."""
     for pid in processes:
         with suppress(OSError):
             for file in os.listdir(f"/proc/{pid}/fd"):

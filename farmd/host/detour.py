@@ -31,14 +31,14 @@ from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
 _TO_TABLE, _GO_TO = 1, 2
 _TABLE = 4804
 _OURS = {"priority": 0, "action": _TO_TABLE, "protocol": 2}
-"""systemd-networkd removes rules that it has not made, but none of the kernel's: so ours are said to be that."""
+"""Our rules claim to be the kernel's (protocol 2), because systemd-networkd removes all other foreign rules."""
 _LOCAL = _OURS | {"table": 255}
 _STANDS_IN = _LOCAL | {"protocol": 4}
-"""Linux takes no two rules that are alike, so this one has another maker."""
+"""A temporary copy of `_LOCAL`. It has another protocol, because Linux refuses two identical rules."""
 _SAID = ("priority", "table", "goto", "dst", "src", "iifname", "fwmark", "ip_proto", "dport_range", "protocol")
 
 _RoutingRule = dict[str, Any]
-"""What pyroute2 wants to know of one."""
+"""A routing rule, as arguments for pyroute2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,18 +46,20 @@ class WayOut:
     """Where clients of the farm send to, seen from this server."""
 
     interfaces: Sequence[str]
-    """Where the service is; the first one on which this server has an address is taken."""
+    """The service interfaces. The first on which this server has an address is used."""
     own: Sequence[Address]
-    """Addresses of this server that are better than others."""
+    """This server's preferred source addresses."""
     mac: bytes | None
-    """Where the VIPs are. Each server has them, so perhaps nobody answers this one. None: somebody outside does."""
+    """The MAC address of the VIPs. It is set by hand, because no peer may answer this server's question for an address
+    that it has itself. None: a host outside of the farm answers.
+    """
 
 
 def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = ()) -> None:
-    """Lead this server's own clients of these rules out, and all others to this server itself.
+    """Route this server's own clients of the rules `elsewhere` out to the network, and all others to itself.
 
-    Those that were led out and no longer are lose their connections. `unsure`: whose clients are left as they are.
-    Raises KernelError.
+    Clients that are no longer routed out lose their connections. The routing of `unsure` rules is left as it is. Raises
+    KernelError.
     """
     for version in (4, 6):
         led, left = ([_led(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure))
@@ -89,13 +91,13 @@ def _follow(route: Any, version: int, led: list[_RoutingRule], left: list[_Routi
 
 
 def _led(rule: Rule) -> _RoutingRule:
-    ports = f"{max(rule.ports[0], 1)}:{min(rule.ports[-1], 65534)}"  # Routing rules know no others.
+    ports = f"{max(rule.ports[0], 1)}:{min(rule.ports[-1], 65534)}"  # Routing rules refuse ports 0 and 65535.
     to = {"dst": str(rule.vip), "ip_proto": PROTOCOL_NUMBER[rule.protocol], "dport_range": ports}
     return _OURS | to | {"priority": 4805, "table": _TABLE}
 
 
 def _reset(vip: str, first: str, last: str) -> None:
-    """End this server's own connections there: whoever waits for an answer would wait for ever."""
+    """Reset this server's own connections to these ports; a client that waits for an answer would wait for ever."""
     to = f"[{vip}]" if ":" in vip else vip
     ports = ["dport", ">=", f":{first}", "dport", "<=", f":{last}"]
     subprocess.run(["ss", "-HKtn", "dst", to, *ports], capture_output=True, check=False)
@@ -106,7 +108,7 @@ def _is_ours(rule: _RoutingRule) -> bool:
 
 
 def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> None:
-    """Routes and neighbours for the rules to find. Left alone, IPv6 takes the VIP itself as the clients' address."""
+    """Add routes and neighbour entries for `vips`. The routes name a source, or IPv6 would choose the VIP itself."""
     there = [each for each in places().items() if each[0].version == version and str(each[0]) not in vips]
     for name in way.interfaces:
         mine = [address for address, names in there if name in names and not address.is_link_local]
@@ -120,13 +122,13 @@ def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> 
 
 
 def _come_first(route: Any, family: int) -> None:
-    """Have our rules before the one for local addresses. At no moment is that one missing.
+    """Move the rule for local addresses behind our rules. A stand-in keeps it from ever being missing.
 
     The kernel puts a new rule behind all others of its priority.
     """
     change = partial(route.rule, family=family)
     rules = [rule for rule in _rules(route, family) if rule["priority"] == 0]
-    if _STANDS_IN in rules:  # Somebody ended in the middle of this.
+    if _STANDS_IN in rules:  # An earlier call was interrupted.
         if _LOCAL not in rules:
             change("add", **_LOCAL)
         change("del", **_STANDS_IN)

@@ -32,10 +32,10 @@ async def reachable(
 ) -> bool:
     """Whether `gateway` answers on `interface` within `timeout_s`; returns as soon as it does.
 
-    `source`: this node's address, which goes into the question if it has the gateway's IP version. False also if this
-    host does not have it now, or if the interface is down or gone. `shared_mac`: a MAC address whose frames switches
-    bring to everybody; who steals our own does not get an answer that goes there. Raises KernelError if raw sockets are
-    refused.
+    `source`: this node's address, which goes into the question if it has the gateway's IP version. The result is False
+    if this host lacks that address, or if the interface is down or gone. `shared_mac`: a MAC address that switches
+    flood. Every second question asks for the answer there, so it arrives even if another host has stolen our own MAC.
+    Raises KernelError if raw sockets are refused.
     """
     questions, answers, protocol = _questions(gateway, interface, source, shared_mac)
     try:
@@ -54,9 +54,9 @@ async def reachable(
 def _questions(
     gateway: Address, interface: InterfaceFacts, source: Address | None, shared_mac: bytes | None
 ) -> tuple[tuple[bytes, bytes], Callable[[bytes], bool], int]:
-    """Two frames to send by turns, how to know an answer, and the EtherType to listen for.
+    """Two frames to send by turns, a test that recognises an answer, and the EtherType to listen for.
 
-    The second frame is answered to everybody, where that can be.
+    If possible, the second frame asks for an answer that reaches all hosts.
     """
     mac = interface.mac
     if isinstance(gateway, IPv4Address):

@@ -17,7 +17,7 @@ from farmd.host.packetfilter import LOAD_HALF, LOAD_WORD, accept_if, hear
 
 _FRAME_BYTES = 64
 _AT_ONCE = 64
-"""Who sends more in a second is named as well."""
+"""Frames read in one call. A host that sends more is named all the same."""
 _SENDER = slice(28, 32)
 """The sender's IPv4 address in an ARP frame."""
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts the processes that outlive farmd: the engine, and a node of each mirror.
+"""Starts the processes that outlive farmd: the engine, each mirror's agent, the register service.
 
 Under systemd each is a unit of its own, so that a restart of farmd.service leaves them alone and a server that shuts
 down stops them in order. Without systemd (a demo, a test, a container) the same interface starts plain processes.
@@ -54,9 +54,9 @@ class Launcher(Protocol):
         """The next step for people who want to know more."""
 
     async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:
-        """Begin an order of farmctl that takes long, such as `remove NODE`; it goes on while farmd starts again.
+        """Begin a long order of farmctl, such as `remove NODE`. It goes on while farmd restarts.
 
-        What it says goes into the file `says`. Raises KernelError; Refused if the last one of this `unit` goes on.
+        Its output goes into the file `says`. Raises KernelError; Refused if the last order of this `unit` still runs.
         """
 
 
@@ -85,11 +85,11 @@ class PlainProcesses:
         return said or f"it ended with status {process.returncode}"
 
     def see_log(self, program: LastingProcess) -> str:
-        """It is a file."""
+        """Name the log file."""
         return f"See {program.log or 'the log of farmd'}"
 
     async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:
-        """It writes into the file by itself."""
+        """Run farmctl as a plain process whose log is `says`."""
         if (earlier := self._running.get(unit)) is not None and earlier.poll() is None:
             raise _under_way(unit)
         await asyncio.to_thread(says.write_bytes, b"")
@@ -135,7 +135,7 @@ class SystemdUnits:
         return said or f"{program.unit} {state.trouble}"
 
     def see_log(self, program: LastingProcess) -> str:
-        """It is in the journal."""
+        """Name the unit's journal."""
         return f"See `journalctl -u {program.unit}`"
 
     async def farmctl(self, unit: str, words: Sequence[str], says: Path) -> None:

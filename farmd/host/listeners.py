@@ -26,7 +26,7 @@ _PLACES = {
     Protocol.TCP: (socket.IPPROTO_TCP, _LISTENING),
     Protocol.UDP: (socket.IPPROTO_UDP, _CLOSED),
 }
-"""Protocol -> its number, and the state of a socket that serves: UDP calls one without a peer closed."""
+"""Protocol -> its number, and the state of a serving socket. A UDP socket without a peer is in state CLOSED."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,9 +55,9 @@ def listeners(*protocols: Protocol) -> list[Listener]:
 
 
 def is_served(protocol: Protocol, address: Address, ports: range) -> bool:
-    """Whether somebody takes packets to that address, and to one of the ports. Raises KernelError.
+    """Whether a socket takes packets to `address` and one of `ports`. Raises KernelError.
 
-    The engine asks this between two heartbeats, so it takes no time for the sockets of other ports.
+    The engine asks this between two heartbeats, so it must be fast: the kernel leaves out the sockets of other ports.
     """
     return any(one.takes(protocol, address, ports) for one in _each(protocol, ports))
 

@@ -37,7 +37,7 @@ def talk(subject: str, work: Callable[[Any], _T]) -> _T:
 
 def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
     if "pyroute2" not in sys.modules:
-        # The package itself, without what it loads on its own: all the rest of it, which takes longer than our start.
+        # Skip pyroute2's `__init__`: it imports the whole library, which takes longer than farmd's own start.
         sys.modules["pyroute2"] = module_from_spec(cast(ModuleSpec, find_spec("pyroute2")))
     from pyroute2.iproute import IPRoute
     from pyroute2.netlink.exceptions import NetlinkError

@@ -59,5 +59,5 @@ def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
 def _open_files(process: Path) -> list[str]:
     try:
         return [os.readlink(file) for file in (process / "fd").iterdir()]
-    except OSError:  # it ended, or is not ours to look at
+    except OSError:  # the process has ended, or we may not look at it
         return []

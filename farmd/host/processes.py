@@ -31,7 +31,7 @@ def every() -> tuple[ServerProcess, ...]:
     global _last
     if time.monotonic() - _last[0] > _FRESH_S:
         found = [find(int(name)) for name in os.listdir("/proc") if name.isdigit()]
-        # On a busy server the reading itself may take longer than that.
+        # Take the time after reading: on a busy server the reading itself may take longer than `_FRESH_S`.
         _last = (time.monotonic(), tuple(one for one in found if one is not None))
     return _last[1]
 
@@ -94,7 +94,7 @@ async def any_end(pids: Sequence[int]) -> None:
             except ProcessLookupError:
                 notice()
                 break
-            except OSError:  # Too many open files: the check looks again by itself.
+            except OSError:  # Too many open files: rely on the caller's periodic check.
                 break
             handles.append(handle)
             loop.add_reader(handle, notice)

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that frames for the virtual MAC no longer reach every node, and says which address to use instead.
 
-A switch that has seen one frame *from* the virtual MAC brings all frames *for* it to one port, and clients to nobody.
-So the farm has a spare address. Each node sends a small frame to both every second, from its own address. Who hears
-another node only at the spare one knows that the usual one is lost. All nodes take frames for both, so they need not
-agree. The frames are sealed with the farm's hash key and numbered: nobody can forge one, or repeat what was heard.
+A switch that has seen one frame *from* the virtual MAC sends all frames *for* it to that port only, so clients reach no
+node. Therefore the farm has a spare address. Every second, each node sends a small frame to both addresses, from its
+own. A node that hears a peer only at the spare address knows that the usual one is lost. All nodes accept frames for
+both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so a stranger can
+neither forge nor replay them.
 """
 
 from __future__ import annotations
@@ -26,29 +27,30 @@ _RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
 """Which run of farmd sent the frame, its number in that run, and the seal on all that."""
 _FRAME_BYTES = 60
 _AT_ONCE = 4096
-"""Of a flood no more is read in one round: some 20 ms of work."""
+"""Frames read in one round at most: some 20 ms of work."""
 _QUEUE_BYTES = 1 << 22
-"""Room for as many."""
+"""Receive buffer with room for `_AT_ONCE` frames."""
 _SO_RCVBUFFORCE = 33
 _FLOOD, _SIEGE_ROUNDS = 1024, 10
-"""After a round with so many frames of strangers only those from known nodes' addresses are taken, for some rounds."""
+"""After a round with `_FLOOD` invalid frames, only known nodes' addresses are heard for `_SIEGE_ROUNDS` rounds."""
 _MISSED = 2
-"""So many rounds in turn a node must be heard at the spare address only."""
+"""The usual address is lost if a peer is heard only at the spare address for this many rounds in a row."""
 _SILENT_S = 10.0
-"""If no node was heard for this long, something is wrong, or farmd starts again everywhere."""
+"""Both addresses count as lost if no peer was heard for this long. A restart of all farmds can look the same."""
 _GAP_S, _GAPS_S, _LATELY_S = 3.0, 20.0, 60.0
-"""Or if there were gaps longer than the first of these, and as long as the second in all, within the third: who sends
-from both addresses may pause each few seconds."""
+"""Both also count as lost if gaps longer than `_GAP_S` add up to `_GAPS_S` within `_LATELY_S`. A host that sends from
+both addresses may pause every few seconds.
+"""
 
 _PLACE = "virtual-mac"
-"""The file in `run_dir` with the address at which VIPs are, if that is the spare one."""
+"""The file in `run_dir` that holds the virtual MAC in use. It matters only if that is the spare address."""
 
 Heard = tuple[bytes, bytes]
-"""To which address a frame came, and from which."""
+"""A frame's destination and source MAC address."""
 
 
 def recall(config: FarmConfig) -> FarmConfig:
-    """`config` with the address at which VIPs were when farmd ended: neighbours know it."""
+    """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it."""
     with suppress(OSError, ValueError):
         if (mac := bytes.fromhex((config.run_dir / _PLACE).read_text())) == config.spare_mac:
             return replace(config, virtual_mac=mac)
@@ -65,13 +67,13 @@ class Choice:
     """Which of two addresses brings frames to every node. Pure."""
 
     def __init__(self, usual: bytes, spare: bytes, best: bytes = b"") -> None:
-        """`best`: the one that was used last."""
+        """`best`: the address that was used last."""
         self.usual, self.spare = usual, spare
         self.best = best or usual
         self._rounds: deque[frozenset[Heard]] = deque(maxlen=_MISSED)
 
     def end_round(self, heard: Collection[Heard]) -> bytes:
-        """Everything that came since the last call; the address to use now."""
+        """Take the frames heard since the last call, and return the address to use now."""
         self._rounds.append(frozenset(heard))
         senders = {sender for _, sender in heard}
         at_usual = {sender for sender in senders if any((self.usual, sender) in one for one in self._rounds)}
@@ -98,7 +100,7 @@ class Silence:
         self._heard_s = now_s
 
     def is_long(self, now_s: float) -> bool:
-        """So long that clients hardly get through either."""
+        """Whether the silence is so long that clients hardly get through either."""
         lately_s = sum(long_s for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S)
         return now_s - self._heard_s >= _SILENT_S or lately_s >= _GAPS_S
 
@@ -113,10 +115,10 @@ class Reach:
         self._wires: list[tuple[socket.socket, bytes]] = []
         self._silence = Silence(time.monotonic())
         self._siege = 0
-        """Rounds for which strangers are kept out."""
+        """For how many more rounds only known nodes' frames are admitted."""
 
     def listen(self, links: Sequence[tuple[str, bytes]]) -> None:
-        """On these interfaces, each with its own address, in place of the former ones. Raises KernelError."""
+        """Listen on `links` (interface, its MAC address) instead of the former ones. Raises KernelError."""
         self.close()
         for name, mac in links:
             wire = hear(name, ETH_P_FARM, self._admitted())
@@ -142,7 +144,7 @@ class Reach:
 
     @property
     def is_lost(self) -> bool:
-        """Neither address seems to bring frames here. Or all other nodes' daemons are busy with something else."""
+        """Whether neither address seems to bring frames here. Also True if all peers' daemons are stalled."""
         return self._silence.is_long(time.monotonic())
 
     def begin_anew(self) -> None:
@@ -168,7 +170,7 @@ class Reach:
         return found
 
     def _admitted(self) -> list[Instruction]:
-        """Only frames for the two addresses; in a flood only from nodes that were heard before."""
+        """The socket's filter: only frames for the two addresses, and during a flood only from known nodes."""
         program: list[Instruction] = []
         for to in (self._choice.usual, self._choice.spare):
             ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
@@ -195,13 +197,13 @@ class Seals:
         return {sender for (_, sender), _ in self._newest}
 
     def frame(self, to: bytes, sender: bytes) -> bytes:
-        """The next one of this run. A clock would not do: it may be set back."""
+        """The next frame of this run. Frames carry a counter, not a time, because clocks may be set back."""
         self._sent += 1
         body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
         return (body + self._seal(body)).ljust(_FRAME_BYTES, b"\0")
 
     def open(self, frame: bytes) -> Heard | None:
-        """Where a frame came to and from. None: no node has sent it, or somebody repeats it."""
+        """The frame's destination and source. None if it is forged or replayed."""
         heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
         before = self._newest.get((heard, frame[_RUN]), b"")
         if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:

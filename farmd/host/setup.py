@@ -56,11 +56,11 @@ _QUIET = {"arp_ignore": 1, "arp_announce": 2}
 
 
 def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str, ...]:
-    """VIPs on lo, settings, virtual MAC accepted on `interfaces`. Says what it changed. A witness needs nothing.
+    """Put the VIPs on lo, adjust settings, and have `interfaces` accept the virtual MAC. Returns what was changed.
 
-    Only changes what is not right yet, and takes back what an earlier call did for VIPs or interfaces that the farm no
-    longer has. Raises KernelError; what was done until then stays, is recorded, and is no harm. A VIP that this host
-    cannot have keeps none of the others away.
+    Changes only what is wrong, and undoes earlier calls for VIPs or interfaces that the farm no longer has. Does
+    nothing on a witness. Raises KernelError; changes made until then stay, are recorded, and do no harm. If this host
+    cannot have one VIP, it still gets the others.
     """
     if config.me.role is Role.WITNESS:
         return ()
@@ -171,7 +171,7 @@ def _quiet_settings(interfaces: Sequence[str]) -> list[tuple[str, int]]:
 
 
 def is_quiet(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
-    """Whether this host tells nobody its own MAC address for a VIP, as `apply` has set it up."""
+    """Whether the settings of `apply` still keep the kernel from announcing its own MAC address for a VIP."""
     wanted = _quiet_settings(interfaces) if any(vip.version == 4 for vip in vips) else []
     return all((found := sysctl.read(name)) is None or found >= least for name, least in wanted)
 
@@ -227,7 +227,8 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
         raise KernelError(f"interface {facts.name}", cause, "Change virtual_mac in farm.toml, or the interface's.")
     entry = (facts.name, virtual.hex(":"))
     if facts.kind == "bridge":
-        _forget_macs(route, work, {name for name, _ in work.record.macs} - {facts.name})  # Of an earlier release.
+        # An earlier release added filter entries to bridges, too.
+        _forget_macs(route, work, {name for name, _ in work.record.macs} - {facts.name})
         _promiscuous(route, work, facts)
         return
     known = entry in work.record.macs
@@ -258,9 +259,9 @@ def _filter_entry(route: Any, verb: str, ifindex: int, mac: str) -> None:
 
 
 def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
-    """Takes back what was done for interfaces that are not among `interfaces`.
+    """Remove the virtual MACs that we added to interfaces other than `interfaces`.
 
-    The others keep a former virtual MAC, as neighbours may still know it, and one that may come into force.
+    `interfaces` keep all theirs: neighbours may still use a former virtual MAC, and a new one may come into force.
     """
     for name, mac in work.record.macs.copy():
         if name in interfaces:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Closes the other ways to the VIPs. They are on lo, and Linux takes packets for any of its addresses by any interface.
 
-The filter is on the service interfaces. By another network a client could reach a server that has no lease. So nftables
-drops what comes for a VIP by the server's other cards and by its other heartbeat networks. Containers and tunnels keep
-their way.
+The filter is only on the service interfaces. Through another network a client could reach a server that has no lease.
+So nftables drops packets for a VIP that come in by the server's other cards or heartbeat networks. Packets from
+containers and tunnels still pass.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _WITHIN_S = 20
 
 
 def close(config: FarmConfig) -> str:
-    """Until `open_again`. Returns why it did not work; "" if it did."""
+    """Install the nftables rules, which stay until `open_again`. Returns why that failed; "" on success."""
     links, holders = talk("networks", lambda route: list(route.get_links())), places()
     by_index = {int(link["index"]): link for link in links}
     cards = ethernet(links)
@@ -37,9 +37,9 @@ def close(config: FarmConfig) -> str:
 
 
 def _through(links: Mapping[int, Any], cards: Set[int]) -> set[int]:
-    """These, and what gets its frames through them: their bond or bridge, and VLANs."""
+    """`cards`, plus the interfaces that get frames through them: their bonds, bridges and VLANs."""
     found = set(cards)
-    for _ in range(3):  # A VLAN on a bridge on a bond.
+    for _ in range(3):  # Three levels, as for a VLAN on a bridge on a bond.
         found |= {int(links[index].get("master") or index) for index in found}
         found |= {
             index

@@ -30,8 +30,8 @@ _PORTS = struct.Struct("=HH BBHxxH BBHxxH")
 """
 _AT_LEAST, _AT_MOST = 2, 3
 _BOTH_FAMILIES = 18
-"""TCPDIAG_GETSOCK, the older question. For each one the kernel goes through its whole table of TCP sockets, which takes
-milliseconds; this one is about IPv4 and IPv6 at once.
+"""TCPDIAG_GETSOCK, the older request, which covers IPv4 and IPv6 at once. That saves milliseconds: for each request the
+kernel walks its whole table of TCP sockets.
 """
 _OLD_QUERY = struct.Struct("=52xI4x")
 """`struct inet_diag_req`: only the states matter."""
@@ -84,11 +84,11 @@ class Connection:
     cport: int
     state: SocketState
     cookie: bytes = field(default=b"", compare=False)
-    """The kernel's name for the socket. Another one with the same ports has another."""
+    """The kernel's id of the socket. A later socket with the same ports has another id."""
 
     @property
     def lingering(self) -> bool:
-        """In TIME_WAIT: no connection any more for people, but its last segments may still come."""
+        """Whether it is in TIME_WAIT: the connection is over, but late segments may still come."""
         return self.state is SocketState.TIME_WAIT
 
 
@@ -128,9 +128,9 @@ def _client(vip: Address, remote: bytes) -> Address:
 
 
 def end(found: Iterable[Connection]) -> int:
-    """Have the kernel reset these connections; how many there still were. Raises KernelError.
+    """Have the kernel reset these connections, and return how many still existed. Raises KernelError.
 
-    The cookie is needed: for a connection that has just ended the kernel finds the listener, and would close that.
+    The request names the cookie. Without it, if a connection had just ended, the kernel would close the listener.
     """
     ended = 0
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as link:

@@ -28,7 +28,7 @@ _RUNTIME = Path("/run/systemd/system")
 _TELLING = re.compile(
     r"emerg|error|fatal|alert|denied|in use|unknown|unrecognized|invalid|no such|cannot|failed", re.IGNORECASE
 )
-"""How lines sound that say why a service does not start."""
+"""Words that mark a log line as the reason why a service does not start."""
 _MOST_WORDS = 200
 _PATH = re.compile(r"(?<![^\s'\"=;])/[^\s'\";]+")
 _VARIABLE = re.compile(r"\$+\{?\w+\}?|%\w")
@@ -50,9 +50,9 @@ class UnitState:
     cgroup: str = ""
     """Its control group, such as `/system.slice/nginx.service`; empty while it does not run."""
     has_job: bool = False
-    """systemd is about to change it: between the two halves of a restart it is `inactive`."""
+    """systemd has a job queued for the unit. In the middle of a restart the unit is `inactive`, but has a job."""
     invocation: str = ""
-    """What systemd calls its last run."""
+    """systemd's id of the unit's last run."""
     used_ns: int = 0
     """Processor time of its run."""
     start_s: float = 0.0
@@ -87,10 +87,10 @@ def present() -> bool:
 
 
 def unconfined(argv: list[str], description: str, folder: Path, names: Iterable[str]) -> list[str]:
-    """The command line that runs `argv` free of farmd's own restrictions, and with all that root may do.
+    """The command line that runs `argv` with all rights of root, free of farmd's own restrictions.
 
-    farmd has a few capabilities only, and what it starts would inherit that. So where there is systemd, it starts the
-    command, with our standard streams and the environment variables `names`. The exit status is the command's.
+    farmd has only a few capabilities, and its children would inherit that limit. So systemd, if there is one, starts
+    the command, with our standard streams and the environment variables `names`. The exit status is the command's.
     """
     if not present():
         return argv
@@ -156,12 +156,12 @@ async def _written(invocation: str, lines: int) -> str:
 
 
 async def override(unit: str, settings: Mapping[str, str], after: str = "") -> None:
-    """Let `settings` stand in the [Service] section of a unit until the next boot. Raises KernelError.
+    """Add `settings` to the [Service] section of a unit until the next boot. Raises KernelError.
 
-    When the server goes down, the unit ends before the unit `after`.
+    When the server shuts down, the unit stops before the unit `after`.
     """
     folder = _RUNTIME / f"{unit.removesuffix('.service')}.service.d"
-    # A command is added to those before it, unless an empty one takes them away.
+    # An Exec line adds to the unit's own commands, unless an empty line clears them first.
     lines = [
         f"{name}=\n{name}={value}" if value and name.startswith("Exec") else f"{name}={value}"
         for name, value in settings.items()
@@ -190,13 +190,13 @@ async def start(unit: str, timeout_s: float | None = None) -> None:
     except FarmError:
         if (await show(unit)).result != _TOO_OFTEN:
             raise
-        # It failed five times in ten seconds. farmd has a limit of its own.
+        # systemd's start limit was hit. Reset it: farmd has a limit of its own.
         await _systemctl("reset-failed", "--", unit, checked=False)
         await _job("start", unit, timeout_s)
 
 
 async def stop(unit: str, timeout_s: float) -> None:
-    """Stop a unit and wait for its end. Raises FarmError; TimedOut if it goes on ending."""
+    """Stop a unit and wait for its end. Raises FarmError; TimedOut if it is still stopping."""
     await _job("stop", unit, timeout_s)
 
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ends connections to a server that is gone, so that their clients connect again at once.
 
-A client whose question the dead server has acknowledged sends nothing more, and would wait for hours. This server sends
-it one ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4). This
-server has no such connection, so its kernel answers with a reset, and that ends the client's wait.
+A client whose request the dead server has acknowledged sends nothing more, and would wait for hours. This server sends
+the client one ACK with a wrong sequence number. The client's TCP answers with the right numbers (RFC 9293, 3.10.7.4).
+This server has no such connection, so its kernel answers with a reset, which ends the client's wait.
 """
 
 from __future__ import annotations

@@ -34,9 +34,9 @@ class HostPicture:
     astray: frozenset[Address]
     """VIPs that an interface other than lo has."""
     quiet: bool = True
-    """Neighbours do not hear this host's own MAC address for a VIP: they would send all clients here."""
+    """The kernel does not announce its own MAC address for a VIP. If it did, neighbours would send all clients here."""
     isolation: str = field(default="", compare=False)
-    """Why others cannot reach this server, as far as it can tell itself; empty if they should."""
+    """Why other hosts cannot reach this server, as far as it can tell itself; empty if they can."""
     remedy: str = field(default="", compare=False)
 
     @property
