@@ -18,12 +18,12 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9._@-]{0,63}")
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """One of them. A removed one stays, with the role `nobody`, so that no node brings it back."""
+    """A person or a program. A removed account stays with the role `nobody`, so that no node brings it back."""
 
     name: str
     role: AccessRole
     secret: str = field(repr=False)
-    """How to know it: see `secrets`."""
+    """The hash of its password or token: see `secrets`."""
     revision: int
     """Counts its changes."""
 
@@ -64,7 +64,7 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
 
 
 def merged(ours: Accounts, theirs: Accounts) -> dict[str, Account]:
-    """What both nodes have after they spoke: each account as it was changed last, so no change is lost."""
+    """Both lists merged: of each account, the version with more changes. Ties break alike on all nodes."""
 
     def newest(name: str) -> Account:
         found = [accounts[name] for accounts in (ours, theirs) if name in accounts]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds out who sends a request, by what he shows: a session, a program's token, or another node's pass."""
+"""Finds out who sends a request, from what the caller shows: a session, a program's token, or another node's pass."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from farmd.model.callers import STRANGER, AccessRole, Caller
 
 _SCHEME = "Bearer "
 _SESSION, _TOKEN = "session.", "token."
-"""How these begin; a pass between nodes has nothing before it."""
+"""Prefixes of a session and of a token. A pass between nodes has no prefix."""
 
 
 class Authenticator:
-    """Knows callers by what they show. A server in no cluster has no key, and believes nobody from the network."""
+    """Identifies callers. A server in no cluster has no key, so it accepts no pass from the network."""
 
     def __init__(self, ring: KeyRing | None = None) -> None:
         self._ring = ring
@@ -30,10 +30,10 @@ class Authenticator:
         """Whether orders of administrators are taken from this address of the network now."""
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:
-        """The caller who sent this header. A caller by the local socket needs none: `local` is his name on this server.
+        """The caller who sent this header, and the digest of the only request that it may make ("": any request).
 
-        Also the digest of the one request that he may make; empty: he may make any. NotPermitted if what he shows is
-        not good.
+        A caller on the local socket needs no header; `local` is its user name. Raises NotPermitted if the header is
+        invalid.
         """
         if not authorization:
             return STRANGER if local is None else Caller(local, AccessRole.ADMIN), ""
@@ -55,7 +55,7 @@ class Authenticator:
         return self.let_in(name)[1]
 
     def let_in(self, name: str) -> tuple[Account, str]:
-        """The account and a new session of somebody who has proved who he is. NotPermitted if he is not in the list."""
+        """The account and a new session of a person whose identity is proven. NotPermitted without such an account."""
         account = self.accounts.get(name)
         if self._ring is None or account is None or not account.is_there or account.is_program:
             raise NotPermitted(f"user {name}", "there is no account of that name", "An administrator can add it")
@@ -74,13 +74,13 @@ class Authenticator:
         return self._text(account, replace(session, seen_s=int(time.time())))
 
     def ticket(self, text: str, address: str) -> str:
-        """With it the bearer of a session goes on at another server, from the same address."""
+        """A ticket with which the session `text` can be continued at another server, from the same `address`."""
         account, session = self.session(text)
         assert self._ring is not None
         return passes.session_text(self._ring, account, replace(session, seen_s=int(time.time())), address)
 
     def admitted(self, ticket: str, address: str) -> tuple[Account, str]:
-        """Who comes with a ticket, and the session. NotPermitted if it is not good, or from another address."""
+        """The account and session of a ticket. NotPermitted if the ticket is invalid, or from another address."""
         if self._ring is None or not address:
             raise NotPermitted("your ticket", "this server cannot check it", "Log in again")
         account, session = passes.read_session(self._ring, self.accounts, ticket, time.time(), address)

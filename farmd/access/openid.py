@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Signing in with a company's own accounts: OpenID Connect, code flow with PKCE.
 
-The provider says who somebody is. What he may do is in the cluster's list of accounts, under the name that the provider
-gives him. The ID token comes from the provider itself over TLS, which proves whose it is: its signature is not checked.
+The provider says who a person is. The cluster's account of that name says what the person may do. farmd fetches the ID
+token from the provider itself over TLS, which proves its origin, so its signature is not checked.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _CLOCK_S = 120
 
 @dataclass(frozen=True, slots=True)
 class OpenIdProvider:
-    """The identity provider, and how it knows farmd. Its `claim` has a person's name in the cluster's list."""
+    """The identity provider, and farmd's credentials there. `claim` names the claim that holds the account's name."""
 
     issuer: str
     client: str
@@ -80,7 +80,7 @@ async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) ->
 
 
 async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: str) -> str:
-    """Whom the provider has sent back with `code`. Raises NotPermitted, PeerError."""
+    """The name of the person whom the provider has sent back with `code`. Raises NotPermitted, PeerError."""
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect, "code_verifier": verifier}
     known = f"{quote(provider.client, safe='')}:{quote(provider.secret, safe='')}"
     headers = {

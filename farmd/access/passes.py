@@ -3,13 +3,13 @@
 
 Pure. The text is `CLAIMS.SEAL`, both in base64url; CLAIMS is a JSON list. There are three kinds:
 
-- a *pass between nodes*: [name, role, issued, request]. It is good for one request, whose digest is in it, and for an
-  hour by the clocks of both nodes: who reads it on its way can only have the same done again within that hour.
-- a *session* of a person: [name, began, seen]. It ends when nobody used it for half an hour, and after twelve hours at
-  most (who may only look: after 30 days); also when the person's password changes or the account goes, because what is
-  kept of the password is part of the seal.
-- a *ticket*: a session that goes on at another server's console. It is good for two minutes, and from the address of
-  the browser that got it: nobody else can use it, or sign others in with his own.
+- a *pass between nodes*: [name, role, issued, request]. It is good for an hour, and only for the request whose digest
+  it holds. An eavesdropper can at most repeat that request within the hour.
+- a *session* of a person: [name, began, seen]. It ends after half an hour without use, and after twelve hours at most
+  (for the role `monitor`: only after 30 days). It also ends when the password changes or the account is removed,
+  because the password's hash is part of the seal.
+- a *ticket*: continues a session at another server's console. It is good for two minutes, and only from the address of
+  the browser that got it. So a thief cannot use it, and an attacker cannot sign a victim in with the attacker's ticket.
 
 Times are seconds since 1970.
 """
@@ -30,7 +30,7 @@ from farmd.config.keyring import KeyRing
 from farmd.model.callers import AccessRole, Caller
 
 VALID_S = 3600
-"""Of a pass between nodes. Counted both ways: their clocks may differ by so much."""
+"""How long a pass between nodes is valid. It is valid as long before its issue, because clocks may differ."""
 IDLE_S = 1800
 SESSION_S = 12 * 3600
 TICKET_S = 120
@@ -74,7 +74,7 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
 
 
 def session_text(ring: KeyRing, account: Account, session: LoginSession, address: str = "") -> str:
-    """What the bearer shows; with an `address` it is a ticket from there."""
+    """The sealed text of a session; with an `address`, that of a ticket for this address."""
     claims = [session.name, session.began_s, session.seen_s]
     return _sealed(ring.keys[ring.active], _kind(account, address), claims)
 
@@ -121,7 +121,7 @@ def _opened(ring: KeyRing, kind: str, text: str) -> list[Any] | None:
 
 
 def _name(text: str) -> str:
-    """Whom the claims name; nothing is believed yet."""
+    """The account that the claims name. The seal is not checked."""
     try:
         return str(json.loads(base64.urlsafe_b64decode(text.partition(".")[0]))[0])
     except (binascii.Error, ValueError, LookupError, TypeError, RecursionError):

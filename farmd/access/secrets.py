@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd keeps of passwords (Argon2id) and of programs' tokens (SHA-256 of 160 random bits): never themselves."""
+"""Hashes of passwords (Argon2id) and of programs' tokens (SHA-256 of 160 random bits). farmd keeps only these."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def of_password(password: str) -> str:
 
 
 def is_password(password: str, kept: str | None) -> bool:
-    """Whether the password is right. Takes as long if there is none to compare with, so that names stay unknown."""
+    """Whether the password is right. It takes as long for an unknown account, so timing does not reveal names."""
     from cryptography.exceptions import InvalidKey
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 

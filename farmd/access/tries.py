@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How often somebody may guess a password. Pure."""
+"""Limits how often an address may guess a password. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MOST_ADDRESSES = 4096
 
 
 class LoginTries:
-    """Wrong passwords by where they came from; each one counts until `WAIT_S` after the last.
+    """Counts wrong passwords by address. A count is forgotten `WAIT_S` after the address's last wrong password.
 
     An IPv6 address counts with its whole /64: one host can take any address there.
     """
@@ -24,7 +24,7 @@ class LoginTries:
         self._wrong: OrderedDict[str, tuple[int, float]] = OrderedDict()
 
     def check(self, address: str, now_s: float) -> None:
-        """NotPermitted if it has to wait."""
+        """Raises NotPermitted if `address` has to wait."""
         place = _place(address)
         count, last_s = self._wrong.get(place, (0, 0.0))
         left_s = last_s + WAIT_S - now_s
