@@ -19,15 +19,17 @@ KEPT = 30
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """A revision, and when this server got it, by its own clock (UNIX time): a reboot must not lose the count."""
+    """A revision, and when this server got it (UNIX time, so that the wait for a confirmation survives a reboot)."""
 
     revision: Revision
     since_s: float
 
 
 class RevisionArchive:
-    """`revisions/TIME-DIGEST.json` in the state folder, mode 0600, since keys are in them; `revisions/placed`; and
-    `revisions/used`, the files with which farmd came up last.
+    """The folder `revisions` in the state folder.
+
+    `TIME-DIGEST.json` is a revision, with mode 0600 because it holds keys. `placed` names the installed revision.
+    `used` holds the files with which farmd last came up.
     """
 
     def __init__(self, state_dir: Path) -> None:
@@ -45,7 +47,7 @@ class RevisionArchive:
         return None
 
     def find(self, number: int) -> Revision:
-        """The revision with this number; of two, the one that counts. NotFound."""
+        """The revision with this number; if there are two, the one of higher rank. Raises NotFound."""
         for one in reversed(self.all()):
             if one.revision.number == number:
                 return one.revision
@@ -60,7 +62,7 @@ class RevisionArchive:
             self._path(old.revision).unlink(missing_ok=True)
 
     def is_installed(self, revision: Revision) -> bool:
-        """Whether its files are where farmd reads them. Power may have failed in between."""
+        """Whether the revision's files are where farmd reads them. A power cut after `add` may have prevented that."""
         with suppress(OSError):
             return (self._folder / "placed").read_text() == revision.rank.digest
         return False

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who may make the next revision, so that no administrator overwrites what another has just changed. Pure.
 
-The server that gets an order asks all servers for their lock, the one with the lowest number first. A majority of the
-voters must grant it, and none may refuse. Two majorities share a server. It grants one lock at a time, and none to a
-server that does not know the newest revision. The change is made when a majority has taken it while its lock lasted.
+The server that gets an order asks all servers for their lock, the lowest number first. A majority of the voters must
+grant it, and no server may refuse. Any two majorities share a server. That server grants one lock at a time, and none
+to a server that lacks the newest revision. The change is made once a majority has taken it while the locks lasted.
 
-A lock runs out, because its holder may die. The holder may have given its revision to a few servers by then, and the
-others may make another one. That one wins everywhere: both had the lock of one server, so it has the later time.
+A lock runs out, because its holder may die. 1. The holder gives its revision to a few servers, and dies. 2. The other
+servers make another revision. The second revision wins everywhere: some server granted both locks, and a server grants
+its lock only for a later time than before.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class ChangeLock:
     rank: RevisionRank | None = None
     until_ns: int = 0
     latest: str = ""
-    """The latest time of a revision that got this lock."""
+    """The latest `made_at` of any revision that got this lock."""
 
     def grant(self, newest: Revision, wanted: Revision, based_on: RevisionRank, now_ns: int) -> None:
         """Grant the lock for making `wanted` out of the revision at `based_on`.
@@ -76,7 +77,7 @@ def check_majority(voters: Voters, agreed: Collection[NodeId], alone: bool) -> N
 
 
 def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: bool) -> None:
-    """Raises PeerError if a majority agreed to `new`, and then went away before it had it."""
+    """Raises PeerError if a majority agreed to `new`, but no majority has taken it."""
     if has_majority(voters, took) or alone:
         return
     here = len(voters & set(took))

@@ -38,7 +38,7 @@ class ClusterFiles:
     """By path below `modules/`, such as `nginx/module.toml`."""
 
     def with_those_of(self, earlier: ClusterFiles) -> ClusterFiles:
-        """The `earlier` files with the keys of now: a removed server knows the old ones."""
+        """The `earlier` files with the present keys, because a removed server knows the old keys."""
         return replace(earlier, keys=self.keys)
 
     def encode(self) -> dict[str, Any]:
@@ -48,7 +48,7 @@ class ClusterFiles:
 
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> ClusterFiles:
-        """The inverse of `encode`. KeyError, TypeError or ValueError: it is none, or a path leads elsewhere."""
+        """The inverse of `encode`. KeyError, TypeError or ValueError: bad data, or a path outside `modules/`."""
         modules = {_inside(path): _decoded(file) for path, file in data["modules"].items()}
         return cls(
             str(data["farm_toml"]), {name: str(data["keys"][name]) for name in KEYS if name in data["keys"]}, modules
@@ -56,12 +56,12 @@ class ClusterFiles:
 
 
 def shared(farm_toml: str) -> str:
-    """A farm.toml without what is one server's own."""
+    """`farm_toml` without its `[node]` table, which is each server's own."""
     return _OWN_TABLE.sub("", farm_toml).rstrip() + "\n"
 
 
 def with_own(farm_toml: str, here: str) -> str:
-    """`farm_toml` as it is on the server whose farm.toml is `here` now: with that one's `[node]` table."""
+    """`farm_toml` with the `[node]` table of the text `here`."""
     own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(here))
     return f"{shared(farm_toml)}\n{own}" if own else shared(farm_toml)
 

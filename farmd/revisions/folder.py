@@ -27,7 +27,7 @@ from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, Store
 MOST_BYTES = 700 << 10
 """Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
 EDITED = "farm.toml.edited"
-"""An administrator's edit that nobody has applied, and that something else had to take the place of."""
+"""Where an administrator's unapplied edit of farm.toml is saved when farmd has to overwrite it."""
 _STATE_DIR = re.compile(r"""(?m)^\s*state_dir\s*=\s*["'](.+?)["']""")
 
 
@@ -64,11 +64,10 @@ def check(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
 
 
 def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
-    """Put `files` in their place, farm.toml last. Modules that are as they were are not touched.
+    """Put `files` in their place, farm.toml last. Unchanged modules are not touched.
 
-    `own`: a farm.toml with the `[node]` table that this server gets, if it is not that of now.
-
-    May be repeated after a crash. Raises ConfigError, and changes nothing then; FarmError if the disk does not take it.
+    `own`: a farm.toml whose `[node]` table replaces this server's present one. May be repeated after a crash. Raises
+    ConfigError before anything is changed, or FarmError if the disk refuses a write.
     """
     folder = farm_toml.absolute().parent
     with _staged(files, farm_toml, own) as staged:
@@ -93,7 +92,7 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
 
 
 def archive_of(farm_toml: Path) -> RevisionArchive:
-    """What this server has had, also if farm.toml has a mistake now."""
+    """This server's archive. It is found even if farm.toml has a mistake."""
     with suppress(OSError):
         if found := _STATE_DIR.search(farm_toml.read_text(errors="replace")):
             return RevisionArchive(farm_toml.absolute().parent / found[1])
@@ -101,15 +100,15 @@ def archive_of(farm_toml: Path) -> RevisionArchive:
 
 
 def finish(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None) -> bool:
-    """Put the newest revision in its place; whether it was not there yet, as power failed or the disk was full.
+    """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
 
-    An edit that nobody has applied is kept, and `tell` is called with where. Raises as `put`.
+    An unapplied edit of farm.toml is saved first, and `tell` is told where. Raises as `put`.
     """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
         return False
     here = None
-    with suppress(FarmError):  # Somebody is in the middle of an edit: what does not parse is one, too.
+    with suppress(FarmError):  # Files that do not parse count as an edit, too.
         here = read(farmfile.load(farm_toml))
     if here not in [one.revision.files for one in archive.all()] and farm_toml.exists():
         kept = farm_toml.with_name(EDITED)
@@ -123,19 +122,19 @@ def finish(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None
 
 
 def note_used(config: FarmConfig) -> None:
-    """Farmd has come up with the files as they are: `go_back` brings them back."""
+    """Remember the present files as those with which farmd came up. `go_back` restores them."""
     archive = RevisionArchive(config.state_dir)
     try:
         archive.set_used(replace(read(config), farm_toml=read_text(config.path)))
     except (FarmError, OSError):
-        with suppress(OSError):  # Or it would bring back older ones.
+        with suppress(OSError):  # Otherwise `go_back` would restore older files.
             archive.set_used(None)
 
 
 def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
-    """Bring back the files with which farmd came up last, if somebody has edited them since, and applied nothing.
+    """Restore the files with which farmd last came up, if they were edited since and the edit was not applied.
 
-    Says where the edit is now; "" if there is none, or nothing to go back to. Raises as `put`.
+    Returns a sentence that says where the edit is now; "" if nothing was restored. Raises as `put`.
     """
     used, newest = archive.used(), archive.newest()
     if used is None:
@@ -160,8 +159,10 @@ def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
 
 
 def _with_good_table(farm_toml: Path) -> str:
-    """The farm.toml whose `[node]` table this server has: that of now; with a mistake in the table, the one with which
-    farmd came up last. Else that mistake would keep this server, or all of them, from what others change.
+    """The text from which this server's `[node]` table is taken.
+
+    That is the present farm.toml, or, if its table has a mistake, the farm.toml with which farmd last came up.
+    Otherwise the mistake would block changes made elsewhere, on this server or on all.
     """
     from farmd.config.farmshape import ServerFile
     from farmd.config.shapemistakes import read_shape

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """New keys for the cluster, in three revisions, so that servers understand each other at every moment. Pure.
 
-Each revision must be on all servers before the next: all know the new key; all use it; all forget the old one. With the
-last one the authority is new, too.
+First all servers learn the new key, then all use it, then all forget the old key. Each revision must be on all servers
+before the next is made. The last revision also brings a new authority.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ class KeyStep(StrEnum):
 
 
 def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str], tuple[str, str]]) -> ClusterFiles:
-    """`files` after `step`. Refused if the step before it is missing.
+    """`files` after `step`. `USE` is refused unless `ADD` came before it.
 
-    `make_authority` makes the one that follows the authority with this certificate and this key.
+    `make_authority` takes the present authority's certificate and key, and returns those of its successor.
     """
     ring = KeyRing.parse(files.keys[FARM_KEY], Path(FARM_KEY))
     following = ring.active % MAX_KEY_ID + 1

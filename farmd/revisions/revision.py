@@ -19,15 +19,15 @@ _MOST_BYTES = 32 << 20
 
 
 class RevisionRank(NamedTuple):
-    """How a revision ranks among all others: the greatest is what every server goes to.
+    """How a revision ranks among all others. Every server goes to the revision of the highest rank.
 
-    The time is a ballot rather than a time: it is later than all that its servers know (`ChangeLock`).
-    So clocks may differ, and a change that a majority took comes behind one that only a few servers got to see.
+    `made_at` works like a ballot: it is later than every time that the locked servers know (`ChangeLock`). So clocks
+    may differ, and a change that a majority took outranks an earlier change that only a few servers saw.
     """
 
     made_at: str
     is_undo: bool
-    """It follows at once on the one that it takes back, and before all others."""
+    """An undo ranks directly above the revision that it takes back, and below all later revisions."""
     digest: str
 
 
@@ -57,11 +57,11 @@ class Revision:
         return RevisionRank(self.made_at, self.is_undo, hashlib.sha256(text.encode()).hexdigest()[:12])
 
     def next(self, files: ClusterFiles, made_at: str, made_by: str, why: str, confirm_s: int = 0) -> Revision:
-        """The one that a person makes of it."""
+        """The revision that follows this one by a person's order."""
         return Revision(self.number + 1, made_at, made_by, why, files, self.rank.digest, confirm_s)
 
     def taken_back(self, before: Revision) -> Revision:
-        """What follows if nobody confirms this one: the same on every server, though none asks another.
+        """The undo that follows if this revision is not confirmed. Every server computes the same undo by itself.
 
         `before` is the revision that this one `follows`.
         """
@@ -75,7 +75,7 @@ class Revision:
 
     @classmethod
     def unpack(cls, text: str) -> Revision:
-        """The inverse of `pack`. KeyError, TypeError or ValueError: it is none."""
+        """The inverse of `pack`. Raises KeyError, TypeError or ValueError for bad data."""
         opened = zlib.decompressobj()
         try:
             data = opened.decompress(base64.b64decode(text, validate=True), _MOST_BYTES)
@@ -90,7 +90,7 @@ class Revision:
 
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> Revision:
-        """The inverse of `encode`. KeyError, TypeError or ValueError: it is none."""
+        """The inverse of `encode`. Raises KeyError, TypeError or ValueError for bad data."""
         about = {name: kind(data[name]) for name, kind in _ABOUT.items()}
         return cls(files=ClusterFiles.decode(data["files"]), **about)
 
@@ -100,7 +100,7 @@ class Revision:
 
 
 def later(made_at: str) -> str:
-    """The next time after `made_at`; "" before all."""
+    """One millisecond after `made_at`; "" for ""."""
     return utc_text(datetime.fromisoformat(made_at) + timedelta(milliseconds=1)) if made_at else ""
 
 
