@@ -63,10 +63,10 @@ class RemoteServer(Client):
 
 
 def authority_of(address: str, token: JoinToken) -> str:
-    """The certificate of the cluster's authority, as the server at `address` tells it and `token` confirms it.
+    """The certificate of the cluster's authority, fetched from `address` and checked against `token`.
 
-    Raises PeerError if nobody answers there, Refused if it is another cluster, or somebody between us and it, or if our
-    clocks differ.
+    Raises PeerError if nothing answers there. Raises Refused if the certificate is of another cluster or of a man in
+    the middle, or if the two servers' clocks differ.
     """
     # Nothing is believed yet: the token's fingerprint decides.
     pem, date = ask_authority(address, _AUTHORITY_S)
@@ -78,7 +78,7 @@ def authority_of(address: str, token: JoinToken) -> str:
 
 
 def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
-    """The authority's certificate that whoever has `address` shows, and what time it is there.
+    """The authority's certificate that the host at `address` shows, unverified, and that host's time.
 
     Raises PeerError if nobody answers.
     """
@@ -94,7 +94,7 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 
 
 def _compare_clocks(address: str, date: str | None) -> None:
-    """A server with another time would not believe the cluster's certificates, and not say why."""
+    """Refused if the clocks differ: this server would reject the cluster's certificates without a clear reason."""
     if date is not None and abs(time.time() - parsedate_to_datetime(date).timestamp()) > _CLOCKS_S:
         cause = f"it says {formatdate(usegmt=True)}, and the one of {address} says {date}"
         raise Refused("this server's clock", cause, "Set the wrong one: `timedatectl set-ntp true`, or `date --set`")

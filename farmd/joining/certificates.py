@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 RENEWED_DAYS = 90
-"""Before its end a server's certificate is replaced by the server itself."""
+"""A server renews its own certificate this many days before it expires."""
 
 
 _SUCCESSION = "2.25.307651683293850469860094408668663377970"
-"""Of an authority's certificate: which authorities came before it. A UUID as an object identifier needs no registry."""
+"""The extension of an authority's certificate that lists its predecessors. A UUID as an OID needs no registry."""
 _REMEMBERED = 64
 
 
 def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[str, str]:
-    """A new authority: its certificate and its key. `former` is the one whose place it takes.
+    """A new authority: its certificate and its key. `former` is the authority that it replaces.
 
-    The former one signs the new key. So a server that was away, and knows only the former, can tell its successor from
-    a stranger.
+    The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
+    successor from a stranger.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
@@ -79,7 +79,7 @@ def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
 
 
 def _succession(authority: Certificate) -> list[tuple[bytes, bytes]]:
-    """Each later authority's public key, and its signature by the one before. ValueError if it is none of ours."""
+    """Each successor's public key, with its predecessor's signature. ValueError if the extension is malformed."""
     from cryptography import x509
 
     try:
@@ -108,13 +108,13 @@ def belong_together(chain_pem: str, key_pem: str) -> bool:
 
     try:
         key = load_pem_private_key(key_pem.encode(), None)
-    except (TypeError, UnsupportedAlgorithm) as error:  # It has a password, or is of a kind that nobody uses here.
+    except (TypeError, UnsupportedAlgorithm) as error:  # The key has a password, or is of an unsupported kind.
         raise ValueError(str(error)) from error
     return x509.load_pem_x509_certificates(chain_pem.encode())[0].public_key() == key.public_key()
 
 
 def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
-    """Whether it is for the server at `address`, by this authority, and for `RENEWED_DAYS` to come."""
+    """Whether the certificate is for `address`, signed by this authority, and valid for more than `RENEWED_DAYS`."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature
 

@@ -20,7 +20,7 @@ _TRY_S = 0.5
 def answering(address: str, port: int, orders_port: int) -> Iterator[None]:
     """As long as the block lasts, send back every datagram that comes to `address`, and take calls on `orders_port`.
 
-    Raises KernelError if somebody has one of the ports.
+    Raises KernelError if one of the ports is in use.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as listener, socket.socket(family, socket.SOCK_STREAM) as orders:

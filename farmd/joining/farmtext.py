@@ -98,8 +98,9 @@ def _without_voter(name: str, found: re.Match[str]) -> str:
 
 
 def with_servers_of(text: str, now: str) -> str:
-    """`text`, which is older, with the servers that `now` has. What both have stays as `text` has it, but for a server
-    that has another number or other addresses now.
+    """The older farm.toml `text` with the members of `now`.
+
+    A member that both have keeps its table from `text`, unless its number or addresses have changed.
     """
     old, new = _members(text), _members(now)
     for name, table in old.items():
@@ -152,8 +153,10 @@ def _in_farm(text: str, line: str) -> str:
 
 
 def _with_profile(text: str) -> str:
-    """Two servers have no majority without each other. One goes on alone if it has the third vote, or with a gateway to
-    ask ("available"); without either, the cluster needs a third server for that.
+    """`text` with the profile that fits its members.
+
+    Two servers have no majority without each other. With a gateway and no third vote they get "available": a server
+    that reaches the gateway goes on alone. Every other cluster gets "exclusive".
     """
     members = _MEMBER.findall(text)
     are_two = len(members) == 2 and not any(_WITNESS in member for member in members)

@@ -27,7 +27,7 @@ from farmd.revisions.folder import put
 FOLDER = Path("/etc/farmd")
 CERTIFICATE, KEY = "server.pem", "server.key"
 NAMED, NAMED_KEY = "console.pem", "console.key"
-"""What farm-web shows to those who come by name, if there is one (`farmd.web.certificate`)."""
+"""The certificate and key that farm-web shows to callers that ask for a host name (`farmd.web.certificate`)."""
 _OF_ONE_CLUSTER = (
     "revisions",
     "configurations",
@@ -40,7 +40,7 @@ _OF_ONE_CLUSTER = (
     "lowered.json",
     "departs",
 )
-"""In the state folder: another cluster must not go by them."""
+"""What in the state folder belongs to one cluster, and is deleted before this server enters another."""
 
 
 def check_new(folder: Path) -> None:
@@ -54,8 +54,10 @@ def check_new(folder: Path) -> None:
 
 
 def check_free(vip: Address, own: Address) -> None:
-    """Refused if anybody answers for `vip`. Also a server of a cluster by the same name, whose virtual MAC is the same:
-    later that looks like our own.
+    """Refused if any host answers for `vip`.
+
+    That includes a server of another cluster of the same name. It has the same virtual MAC, so later it would pass for
+    one of ours.
     """
     (link,) = interfaces.facts([own])
     if macs := claims.claims([vip], link, own if own.version == 6 else None)[vip]:
@@ -78,7 +80,7 @@ def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
     try:
         with writing(folder, "Install farmd's package"):
             _forget_earlier(folder)
-            if not (folder / FARM_TOML).exists():  # The host's name may change.
+            if not (folder / FARM_TOML).exists():  # Fix the node's name, because the host's name may change.
                 replace_file(folder / FARM_TOML, f"[node]\nname = {json.dumps(name)}\n".encode())
             certify(folder, files.keys, name, address)
             put(files, folder / FARM_TOML)

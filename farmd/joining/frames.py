@@ -24,7 +24,7 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
 _FRAME = struct.Struct("!6s6sH4s6s6s16s")
-"""To, from, type; question or answer; to whom and from whom the answer shall be; a word that is good once."""
+"""Destination, source, EtherType; question or answer; destination and source for the answer; a nonce."""
 _ASKS, _ANSWERS = b"fjq1", b"fjr1"
 _SHORTEST, _LONGEST = 60, 2048
 _BROADCAST, _NOT_OURS = b"\xff" * 6, b"\x06\xfa\0\0\0\0"
@@ -49,9 +49,9 @@ def answering(address: Address) -> Iterator[None]:
 
 
 def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
-    """The delivery that brings clients to this server and to the one that answers now: the present one if it does.
+    """A delivery that works between this server and the joining server; the present delivery if that works.
 
-    `may_change`: no third server uses the present one. Refused if none will do.
+    `may_change`: no third server depends on the present delivery. Refused if no delivery works.
     """
     if config.delivery is Delivery.EXTERNAL:
         return config.delivery
@@ -94,7 +94,7 @@ def floods(address: Address, gateway: Address | None, virtual_mac: bytes) -> boo
     with _wire(link, neighbour.ETH_P_ARP) as wire:
 
         def is_answered(mac: bytes) -> bool:
-            # Always from our own address: a switch that hears the virtual one would not flood it any more.
+            # Send from our own address: a switch that saw the virtual MAC as a source would stop flooding it.
             asked = neighbour.arp_request(mac, None, gateway)
             question = asked[:6] + link.mac + asked[12:]
             return _ask(wire, question, lambda frame: frame[:6] == mac and neighbour.is_arp_reply(frame, gateway))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The word that lets a server in: it names the cluster's authority, and holds a secret that is good once. Pure."""
+"""The token that lets a server in: it names the cluster's authority, and holds a secret that is good once. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _GROUP = 5
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """`authority` begins the SHA-256 of the authority's certificate; so who has the token needs to trust no network."""
+    """`authority` is the start of the SHA-256 of the authority's certificate, so the network need not be trusted."""
 
     authority: bytes
     secret: bytes = field(repr=False)
