@@ -35,7 +35,7 @@ def build(folder: Path, farmd: Farmd) -> Starlette:
     """The application; `folder` has the authority's certificate."""
 
     async def authority(_: Request) -> Response:
-        # A server that wants to join compares the clocks first: passes and certificates are checked by them.
+        # A joining server compares `Date` with its clock: passes and certificates depend on the time.
         return PlainTextResponse((folder / AUTHORITY).read_text(), headers={"Date": formatdate(usegmt=True)})
 
     api = [Route("/v1/authority", authority), Route("/v1/{path:path}", farmd.pass_on, methods=_METHODS)]

@@ -38,14 +38,14 @@ class ShownCertificates:
         self._look()
 
     async def keep(self) -> None:
-        """Until cancelled: new connections get a renewed certificate."""
+        """Reload changed certificates until cancelled. New connections get them."""
         while True:
             await asyncio.sleep(_LOOK_S)
             await asyncio.to_thread(self._look)
 
     def _look(self) -> None:
         now = {name: _stamp(self._folder / name) for name in self._stamps}
-        with contextlib.suppress(OSError, ssl.SSLError):  # Only half of the pair is there yet.
+        with contextlib.suppress(OSError, ssl.SSLError):  # Only one of certificate and key is written yet.
             if now[CERTIFICATE] != self._stamps[CERTIFICATE]:
                 self.tls.load_cert_chain(self._folder / CERTIFICATE, self._folder / KEY)
                 self._stamps[CERTIFICATE] = now[CERTIFICATE]

@@ -50,7 +50,7 @@ class Farmd:
             return _silent(503, "unreachable", "it does not answer")
 
     async def _connect(self) -> Connection:
-        """farmd may be about to start again, as it does for each new configuration. Raises OSError if it does not."""
+        """Connect to farmd, waiting for it if it restarts, as it does for each new configuration. Raises OSError."""
         until_s = time.monotonic() + _RESTART_S
         while True:
             try:
@@ -76,7 +76,7 @@ class Farmd:
             headers["farmd-client"] = request.client.host
         asked = request.scope["query_string"].decode("ascii")
         query = f"?{asked}" if asked else ""
-        # As it came: a name in it may have a slash of its own, as %2F.
+        # Use the raw path: a name in it may contain a slash, written as %2F.
         path = request.scope["raw_path"].decode("ascii")
         answer = await self.ask(request.method, path + query, headers, bytes(body))
         return Response(answer.body, answer.status, media_type="application/json")
