@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two nodes without a witness: one that has lost the other serves everything.
+"""Two nodes without a witness: a node that has lost its peer serves everything.
 
-It does so only while it has the third vote (`thirdvote`), which one of them can have. Profile `available` takes the
-word of the gateway instead. Both nodes reach that when only the link between them is cut, so `exclusive` is False then.
+The node does so only while it has the third vote (`thirdvote`), which only one node can have at a time. Profile
+`available` only requires that the gateway answers. Both nodes reach the gateway when only the link between them is cut,
+so `exclusive` is False then.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ from farmd.cluster.protocol.state import State
 from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
 
 _SHUT_OUT_NS = 3_000_000_000
-"""A shorter trouble with its own network costs a node no vote."""
+"""A node that serves alone keeps its vote if clients cannot reach it for less than this time."""
 
 
 def step(state: State, now_ns: int, inbox: Inbox) -> None:
-    """Begin, go on or stop serving alone, as contact with the peer and the word of a third demand.
+    """Begin, go on or stop serving alone, depending on the peer's silence and on the third vote or the gateway.
 
-    Nobody else has to agree then to what people ask, nor to a new configuration.
+    A node that serves alone carries out requests, and puts a new configuration in force, without its peer.
     """
     if not state.settings.may_be_alone or not state.is_node:
         return
     _want_vote(state, now_ns)
-    if state.halted or state.decides_alone:  # The last needs no word from anybody (`Election`).
+    if state.halted or state.decides_alone:  # A node that decides alone gets its views from `Election`.
         return
     allowed = _allowed(state, now_ns)
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
@@ -75,11 +76,12 @@ def _allowed(state: State, now_ns: int) -> bool:
 
 
 def _want_vote(state: State, now_ns: int) -> None:
-    """The vote is asked for as soon as the peer falls silent: the store answers while promises run out."""
+    """Ask for the vote as soon as the peer falls silent, so that the store answers while promises run out."""
     # A node that cannot serve everything lets its peer ask first: the peer has the clients, and perhaps the data.
     patience_ns = state.contact_ns if state.fitness.said else 0
     silent = _silent(state, now_ns - patience_ns)
-    rests = state.wants_vote and not state.lease.proven and state.lease.deadline_ns > now_ns  # Our lease is by it.
+    # Our lease may still rest on the vote.
+    rests = state.wants_vote and not state.lease.proven and state.lease.deadline_ns > now_ns
     # Clients cannot reach a node without its cable, so the vote is for the peer.
     keeps = state.alone and not (state.unfit and now_ns - state.unfit_since_ns > _SHUT_OUT_NS)
     is_due = keeps or rests or (silent and not _is_out(state) and not state.unfit)
@@ -95,16 +97,16 @@ def _silent(state: State, now_ns: int) -> bool:
 
 
 def _is_out(state: State) -> bool:
-    """The other node may go on without this one, which was taken out of the farm or is not quite in it yet."""
+    """The peer may go on without this node, which was taken out of the farm or has not fully joined it yet."""
     if state.view.ballot > NO_BALLOT and not state.has_config:
         return True
-    if state.disk is None:  # The store lets one node serve only if the other one knows that it has to ask, too.
+    if state.disk is None:  # The third vote is safe only if the peer knows that it has to ask the store, too.
         return state.settings.third_vote
     return state.disk.since > NO_BALLOT and not state.disk.needs(state.me)
 
 
 def _config_id(state: State) -> ConfigId:
-    """What to go by: farm.toml of now, unless that wants a majority, or the word of a third that nobody has asked."""
+    """The configuration to serve by: the newest farm.toml, if it is ready and allows serving alone in the same way."""
     newest = state.configs.get(state.newest)
     if newest is None or not newest.may_be_alone or newest.third_vote is not state.settings.third_vote:
         return state.view.config_id
@@ -112,7 +114,7 @@ def _config_id(state: State) -> ConfigId:
 
 
 def lost_ns(state: State) -> int:
-    """When the peer counts as lost: nothing it may do rests on our promise any more, nor ours on its."""
+    """When the peer counts as lost: neither node has a lease any more that rests on the other node's promise."""
     settings = state.settings
     if not settings.may_be_alone or state.alone or not state.is_node or state.decides_alone or _is_out(state):
         return FAR_NS
@@ -130,14 +132,14 @@ def lost_ns(state: State) -> int:
 
 
 def _serve_all(state: State, now_ns: int, wishes: Wishes) -> None:
-    """By a view of our own, and by what our farm.toml says now."""
+    """Serve everything: make and start a view with this node as its only member."""
     ballot = Ballot(max(state.top_counter, state.view.ballot.counter) + 1, state.me, state.boot)
     members = frozenset({state.me})
     config_id = _config_id(state)
     known = config_id in state.configs
     before = recast(state, config_id, wishes.weights) if known else replace(state.view, weights=wishes.weights)
     view = successor(before, ballot, members, drained=wishes.drained)
-    state.alone = False  # Or people would be told that it ends.
+    state.alone = False  # Otherwise `adopt` would report that serving alone has ended.
     adopt(state, now_ns, Propose(view, True, wishes.answered))
     state.alone = True
     state.started, state.started_ns = True, now_ns

@@ -16,7 +16,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import View
 
 REQUEST_LIFE_NS = 10_000_000_000
-"""A request that no view has carried out by then is given up. That of a person waits for a farm that could do it."""
+"""A request that no view has carried out by then is given up. A person's request waits while no node leads."""
 LEAVE_LIFE_NS = 3_000_000_000
 """A node that cannot leave in order by then leaves all the same."""
 _INBOX_LIFE_NS = 2_000_000_000
@@ -98,7 +98,7 @@ class Inbox:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
 
     def put(self, now_ns: int, ask: Ask) -> None:
-        """Take a request in; asked again it keeps its place."""
+        """Take a request in. A repeated request is renewed, and keeps its place among the requests of its node."""
         first = self._asks.pop(ask.id, None)
         self._asks[ask.id] = (now_ns, ask)
         if first is not None:
@@ -139,11 +139,11 @@ class _Wanted:
     next_ns: int
     is_lasting: bool
     has_waited: bool = False
-    """Nobody could carry it out at first."""
+    """The request has had to wait, because no node could change the view."""
 
 
 def _takes_back(new: Request, old: Request) -> bool:
-    """`old` may wait for a majority for hours; people count on the later word."""
+    """Whether `new` replaces `old`. `old` may wait for a majority for hours, and must not undo `new` then."""
     match new, old:
         case ((Drain(node) | Ready(node)), (Drain(other) | Ready(other))):
             return node == other
@@ -153,7 +153,7 @@ def _takes_back(new: Request, old: Request) -> bool:
 
 
 def _is_led(state: State, now_ns: int) -> bool:
-    """Somebody could change the view."""
+    """This node or a live peer could change the view."""
     return state.proposes(now_ns) or any(
         peer.proposes and state.alive(now_ns, node) for node, peer in state.peers.items()
     )
@@ -167,7 +167,7 @@ class Asker:
         self._number = 0
 
     def want(self, state: State, now_ns: int, request: Request, *, is_lasting: bool) -> None:
-        """Begin to ask, and no longer for what this takes back."""
+        """Begin to ask for `request`, and drop the earlier requests that it replaces."""
         self._wanted = {key: one for key, one in self._wanted.items() if not _takes_back(request, one.ask.request)}
         self._number += 1
         key = RequestId(state.me, state.boot, self._number)
@@ -188,7 +188,7 @@ class Asker:
                 text = f"given up, as the others have served meanwhile: {what}"
                 state.tell(EventType.REQUEST_EXPIRED, text, request=what)
             elif (wanted.has_waited or now_ns >= wanted.until_ns) and wanted.is_lasting and not _is_led(state, now_ns):
-                # Nobody is asked: the first one that hears it would carry it out.
+                # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
                 next_ns = now_ns + 2 * state.settings.timing.heartbeat_ns
                 self._wanted[key] = replace(wanted, until_ns=now_ns + REQUEST_LIFE_NS, next_ns=next_ns, has_waited=True)
             elif now_ns >= wanted.until_ns:

@@ -36,8 +36,7 @@ class WriteRoutes:
 
 @dataclass(frozen=True, slots=True)
 class ReplaySyns:
-    """Give our stack the SYNs for these buckets, a plane a group, that came at `since_ns` or later and that nobody has
-    answered."""
+    """Replay to our stack the unanswered SYNs of these buckets (a plane a group) that came at or after `since_ns`."""
 
     planes: tuple[int, ...]
     since_ns: int
@@ -52,7 +51,7 @@ class GuardClients:
 
 @dataclass(frozen=True, slots=True)
 class WriteTables:
-    """Let the filter use the tables of this configuration, which it has beside those of now."""
+    """Switch the filter to the tables of this configuration. The daemon has written them already."""
 
     config_id: ConfigId
 
@@ -66,7 +65,7 @@ class Remember:
 
 @dataclass(frozen=True, slots=True)
 class WantVote:
-    """Get the third vote for this node, and keep it; or, if not `wanted`, take it from `Node.vote` and free it."""
+    """Get the third vote for this node, and keep it. If not `wanted`: end the grant (`Node.vote`), then free it."""
 
     wanted: bool
 
@@ -83,7 +82,7 @@ class Send:
     to: NodeId | None
     message: ClusterMessage
     astray: frozenset[NodeId] | None = None
-    """Members that do not seem to hear us: from now on another way is tried as well. None: the same ones as before."""
+    """Members that do not seem to hear us: they get broadcast frames, too. None: the same members as before."""
 
 
 class EventType(StrEnum):
@@ -180,16 +179,16 @@ class PeerStatus:
     state: MemberState
     since_ns: int
     last_heard_ns: int | None
-    """None for this node itself and for those never heard."""
+    """None for this node itself and for members never heard."""
     boot: BootId | None
     ballot: Ballot
     leased: bool
     established: int
     held: int
     config_ids: tuple[ConfigId, ...]
-    """The configurations that it could use: first what its farm.toml says now."""
+    """The configurations that the member could use. The first is that of its present farm.toml."""
     hindered: bytes = b""
-    """By group, the `Hindrance` that it tells; groups beyond the end are fine."""
+    """By group, the `Hindrance` that the member reports; groups beyond the end have none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,4 +207,4 @@ class NodeStatus:
     peers: tuple[PeerStatus, ...]
     """By number."""
     founded: bool
-    """This node knows who must agree to a view. Before that a farm needs every server once."""
+    """This node has a roll on its disk. Until then the farm's first view needs every server."""

@@ -23,30 +23,30 @@ ballots carry the boot id of their proposer.
    by the next.
 5. *Release first.* On a higher ballot: close what it does not give me (everything, if my deadline is over), write
    that to the kernel, adopt the ballot, and only then say so. From here on no older view extends my deadline.
-6. *Clear, start.* A voter is clear under its ballot once every promise that it gave under a lower one is over, or its
-   holder has adopted this very ballot and so has released. The proposer, with the promises of a majority and of all
-   that it hears, sends START with the buckets in which live nodes have connections. A node opens what it gained when
-   it has START *and* a lease under the new view.
+6. *Clear, start.* A voter is clear under its ballot once every promise that it gave under a lower one is over, or the
+   node that got the promise has adopted this very ballot and so has released. The proposer, with the promises of a
+   majority and of all that it hears, sends START with the buckets in which live nodes have connections. A node opens
+   what it gained when it has START *and* a lease under the new view.
 7. *Restart.* Close everything at the start; stay silent as a voter for Lp + 50 ms.
 8. *Stall.* After an own stall > L/2 the shell drops what waits in its socket before calling here; a deadline that
    passed meanwhile closes everything before anything else is done.
 9. *Leave.* Propose without me; all answer, so nobody waits; then say goodbye.
 10. *Shares.* `farmd.model.view.successor`: exact balance by weight, fewest moves.
 11. *Roll.* A majority is one of each list of the view's roll (`farmd.model.view.Roll`). A node adopts a view with
-   another roll only when that is on the node's disk. A disk gives up a roll only for one that covers it: that has all
-   of its lists, or that came when the old one had been replaced for good.
+   another roll only when that roll is on the node's disk. A disk replaces its roll only by a roll that covers it: the
+   new roll has all lists of the old one, or was made after the old one had been replaced for good.
 12. *Configuration.* A view names the configuration by which buckets are counted and leases last. A node that does not
-   have it owns nothing. Where another one places a group's clients otherwise, adopting it closes the whole group, as no
-   bucket means what it did; connections stay with whoever has their socket. A new configuration comes into force when
-   all members want it.
+   have it owns nothing. If a new configuration hashes a group's clients differently, adopting it closes the whole
+   group, because the buckets mean other clients now. Connections stay on the node that has their socket. A new
+   configuration comes into force when all members want it.
 
 **Why it is safe.** Say i has a valid lease under b and j one under b' > b, and a bucket is open at both. Some voter v
-is in both majorities: under one roll any two share one, and under two, see `farmd.model.view.Roll`. If v echoed i
-before it adopted b', then v became clear under b' only when its promise to i was over, and then i's lease is over as
-well (rule 3 counts from the sending, the promise from the receipt); or when i adopted b', and then i has released what
-b' gives to j (rule 5). If v echoed j first and i later, v has restarted in between, since ballots only rise; and rule 7
-lets j's lease run out first. Leases under one ballot share no bucket, as a ballot names one view, and that one
-configuration: no client is in two buckets of a group.
+is in both majorities: under one roll any two majorities share a voter; for two rolls see `farmd.model.view.Roll`. If v
+echoed i before it adopted b', then v became clear under b' only when its promise to i was over, and then i's lease is
+over as well (rule 3 counts from the sending, the promise from the receipt); or when i adopted b', and then i has
+released what b' gives to j (rule 5). If v echoed j first and i later, v has restarted in between, since ballots only
+rise; and rule 7 lets j's lease run out first. Leases under one ballot share no bucket, as a ballot names one view, and
+a view names one configuration: no client is in two buckets of a group.
 """
 
 from __future__ import annotations
@@ -114,8 +114,8 @@ class Node:
         older: Settings | None = None,
         handover: Handover | None = None,
     ) -> None:
-        """`roll`: what the disk has of the last `Remember`. `older`: what was in force last, if farm.toml is newer.
-        `handover`: of the engine that this one takes the place of."""
+        """`roll`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is newer.
+        `handover`: the state of the engine that this engine replaces."""
         self._state = state = State(settings, boot, now_ns, plane_of, roll)
         if older is not None:
             state.learn(older)
@@ -213,7 +213,7 @@ class Node:
         return min(times)
 
     def request(self, now_ns: int, request: Request, *, is_lasting: bool = False) -> list[Command]:
-        """This node is asked for a change. An event tells how it ends. `is_lasting`: it waits for a majority."""
+        """Ask for a change; an event reports the outcome. `is_lasting`: keep asking until there is a majority."""
         if isinstance(request, Leave) and not self._state.leaving:
             self._state.leaving = True
             # Tell everybody before the view does, so that nobody takes this for a failure.
@@ -237,7 +237,7 @@ class Node:
         return self.tick(now_ns)
 
     def remembered(self, now_ns: int, roll: Roll) -> list[Command]:
-        """`roll` is on the disk and stays there. Nobody asked for it if people have given the other voters up."""
+        """`roll` is durably on the disk: after a `Remember`, or because a person has given the other voters up."""
         state = self._state
         state.disk, state.writing = roll, None
         state.know(roll.since)
@@ -274,7 +274,7 @@ class Node:
     def hinder(
         self, now_ns: int, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False
     ) -> list[Command]:
-        """New clients of so many rules of `group` would get nothing from this node: see `Fitness.change`."""
+        """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
         hinder(self._state, now_ns, group, hindrance, count, is_ordered=is_ordered)
         beat(self._state, now_ns)
         return self.tick(now_ns)
@@ -302,7 +302,7 @@ class Node:
 
     @property
     def speaks(self) -> bool:
-        """Whether this node sends the announcements that one node of the started view sends for all."""
+        """Whether this node announces the VIPs on behalf of all members of the started view."""
         return self._state.started and spokesman(self._state.view) == self._state.me
 
     def status(self, now_ns: int) -> NodeStatus:
@@ -378,7 +378,7 @@ class Node:
         self._election.step(now_ns)
 
     def _on_goodbye(self, now_ns: int, peer: Peer, message: Goodbye) -> None:
-        """That incarnation has closed everything: no promise to it is needed, and nobody has to wait for it."""
+        """The sender has closed everything: our promise to that incarnation ends, and no view has to wait for it."""
         state = self._state
         state.promises.forget(peer.id, (peer.line if peer.boot == message.boot else None) or message.boot)
         if peer.boot in (message.boot, None):

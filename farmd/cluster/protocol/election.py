@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rule 4: when the view should change, who changes it, and how: ask, propose, start.
 
-One voter at a time leads: the lowest that hears a majority both ways. The others wait two leases for each leader before
-them, so that a leader which cannot do its work is replaced. Asking (pre-vote) disturbs nobody; it collects how long
-each voter still stands by the silent node, so that the proposal goes out just before the last of them is free.
+One voter at a time leads: the lowest that hears a majority both ways. Each other voter waits two leases for every
+possible leader with a lower number, and then replaces a leader that cannot do its work. Asking (pre-vote) disturbs
+nobody; it collects how long each voter still stands by the silent node, so that the proposal goes out just before the
+last of these promises ends.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, NO_ROLL, Ballot, Roll, View, successor
 
 _PATIENCE = 3
-"""How often a new roll waits for the disks of all nodes that we hear."""
+"""After this many failed attempts the proposer no longer waits for every node that it hears to write a new roll."""
 _CALM_PATIENCE_NS = 600_000_000_000
-"""How long it waits while all is well: every farmd may be starting, and a node without the roll delays all leases. An
-engine that has lost its farmd for good leaves the farm long before."""
+"""How long the proposer waits for those disks while all is well. Every farmd may still be starting, and a node without
+the roll delays all leases. An engine that has lost its farmd for good leaves the farm much sooner."""
 
 
 class Stage(Enum):
@@ -59,12 +60,12 @@ class Election:
         self._failures = 0
         self._ballot = NO_BALLOT
         self._outbid = NO_BALLOT
-        """The highest ballot that a voter refused us for."""
+        """The highest ballot that a voter named when it refused ours."""
         self._begun_ns = 0
         self._resend_ns = 0
         self._fetch_ns = NEVER_NS
         self._past = NO_BALLOT
-        """The highest view that we were told and cannot adopt, as our disk has a roll that came after its own."""
+        """The highest view that we were sent and cannot adopt, because our disk has a later roll than that view."""
         self._poll = Poll()
         self._promised: dict[NodeId, Promise] = {}
         self._roll = NO_ROLL
@@ -127,7 +128,7 @@ class Election:
         return self._steps(now_ns, wishes) or next_view(state, now_ns, wishes, None).changes(state)
 
     def _only_disks(self, now_ns: int, wishes: Wishes) -> bool:
-        """Nothing should change but the roll. Several who ask for that would outbid each other until disks are fast."""
+        """Only the roll should change. If several voters proposed that, they would outbid each other on slow disks."""
         state = self._state
         if not state.started or ahead(state, now_ns) or next_suspicion_ns(state) <= now_ns:
             return False
@@ -138,7 +139,7 @@ class Election:
         return self._next_roll(now_ns, wishes) != self._state.view.roll
 
     def _stuck(self, now_ns: int) -> bool:
-        """The newest view does not start: give its proposer a while, if it is there."""
+        """Whether the newest view has waited too long for its START. A live proposer gets more time."""
         state = self._state
         heartbeat_ns = state.heartbeat_ns
         proposer = state.view.ballot.proposer
@@ -148,7 +149,7 @@ class Election:
         return now_ns - state.adopted_ns >= (3 * heartbeat_ns if there else heartbeat_ns)
 
     def _rank(self, now_ns: int) -> int:
-        """How many voters before us may lead."""
+        """How many voters with a lower number may lead."""
         state = self._state
         lower = (node for node in state.roll.voters if node < state.me)
         silent_ns = state.promise_ns - state.heartbeat_ns // 2
@@ -179,7 +180,7 @@ class Election:
         self._resend_ns = now_ns
 
     def _is_good(self) -> bool:
-        """Our ballot may be asked for again. One that a voter has refused will be refused for ever."""
+        """Whether we may ask with the same ballot again. A voter that has refused a ballot refuses it for ever."""
         state, ballot = self._state, self._ballot
         return ballot == state.reserved > max(state.view.ballot, self._outbid) and ballot.counter >= state.top_counter
 
@@ -198,18 +199,19 @@ class Election:
             more = [voters for roll in self._refusers.values() if not base.covers(roll) for voters in roll.lists]
             if more:
                 return base.adding(ballot, *(voters for voters in more if voters not in base.lists))
-        if base.since == NO_BALLOT:  # At once, as a node that starts again does not know that a majority is enough.
+        # Write a real roll at once: a restarted node with only the first roll on its disk would wait for every server.
+        if base.since == NO_BALLOT:
             return base.adding(ballot) if state.proven == NO_BALLOT else base
         strays = [roll for node, roll in self._refusers.items() if state.alive(now_ns, node) and not base.covers(roll)]
         if not strays and base.lists == (target,) and base == state.view.roll:
             return base
-        # Not together with buckets that move: these would be dark until all disks have written.
+        # Never change the roll while buckets move: nobody would serve them until all disks have written.
         if not state.started or not is_calm(state, now_ns) or next_view(state, now_ns, wishes, None).changes(state):
             return base if self._blocked else state.quickest_roll(now_ns)
         if asked.since == ballot and asked != base and asked in self._refusers.values():
-            return asked  # Some disk has it. Another question would begin anew with the slow ones, again and again.
+            return asked  # Some disk has this roll. With a new roll each time, slow disks would never catch up.
         proven = base == state.view.roll and state.proven == base.since
-        if strays:  # Their rolls never came into force; they give them up for a newer one that did.
+        if strays:  # These rolls never came into force. A disk gives such a roll up for a newer roll that did.
             if any(roll.since > base.since for roll in strays):
                 return base.covering(ballot, strays, target)
             return self._ended(base) if proven else base
@@ -224,7 +226,7 @@ class Election:
         return self._ended(base) if proven else base
 
     def _ended(self, base: Roll) -> Roll:
-        """Without the old lists; but first with all disks at the same roll, or some would refuse that."""
+        """`base` without its old lists; but only renumbered while a disk has a newer roll and would refuse that."""
         return base.adding(self._ballot) if self._latest > base.since else base.ended(self._ballot)
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
@@ -234,7 +236,8 @@ class Election:
         state.peers[sender].disk = reply.roll
         if reply.roll is not None:
             self._latest = max(self._latest, reply.roll.since)
-            # A disk that wrote what we ask for refuses nothing. If it had a stray roll, ours must still be proposed.
+            # A voter that wrote the roll we ask for is no refuser, unless it had a stray roll before: then it stays
+            # listed, so that our roll is still proposed.
             if state.roll.covers(reply.roll) or (reply.roll == self._roll and sender not in self._refusers):
                 self._refusers.pop(sender, None)
             else:
@@ -243,7 +246,7 @@ class Election:
         if reply.ballot != self._ballot:
             return
         if not reply.granted and reply.highest < self._ballot:
-            pass  # Its disk refuses, not its ballot: perhaps there are enough others.
+            pass  # The voter refuses our roll, not our ballot: the other voters may be enough.
         elif not reply.granted:
             self._outbid = max(self._outbid, reply.highest)
             if self.stage is not Stage.IDLE:
@@ -290,7 +293,7 @@ class Election:
         return now_ns + self._state.settings.retry_ns
 
     def _fetch(self, now_ns: int) -> None:
-        """A majority knows a newer view than we do: what it says must not be lost, so build on it."""
+        """We have no quorum without a voter that knows a newer view: fetch that view, as the next must build on it."""
         if now_ns < self._fetch_ns:
             return
         self._fetch_ns = now_ns + self._state.settings.retry_ns
@@ -305,7 +308,7 @@ class Election:
         if self._roll != view.roll and state.opened and plan.members >= view.members and state.has_config:
             plan = unchanged(state)  # The farm serves: no bucket shall wait for disks.
         if plan.config_id not in state.configs:
-            self._pause(now_ns)  # A node that has it will propose, or the view is as it should be again soon.
+            self._pause(now_ns)  # A node with that configuration will propose, or soon no change is needed.
         elif plan.not_before_ns > now_ns:
             self.wake_ns = min(self.wake_ns, plan.not_before_ns)
             if now_ns - self._begun_ns >= state.heartbeat_ns * 2:
@@ -351,13 +354,13 @@ class Election:
     def accepts(self, ballot: Ballot) -> bool:
         """Whether this voter may adopt a view that has not started: nothing below the highest ballot it agreed to.
 
-        Except below a ballot of our own that we have not proposed yet: then we shall build on the lower view.
+        Exception: the highest ballot is our own, and we have not proposed it yet. Then we build on the lower view.
         """
         own = self.stage is not Stage.PROPOSING and self._state.reserved == self._ballot
         return own or ballot >= self._state.reserved
 
     def passed(self, view: View) -> None:
-        """Our disk refuses `view`; if for a later roll, the next view need not be built on it."""
+        """Our disk refuses `view`. If the disk has a later roll, the next view need not build on `view`."""
         disk = self._state.disk
         if disk is not None and disk.covers(view.roll):
             self._past = max(self._past, view.ballot)
@@ -369,7 +372,7 @@ class Election:
             self.step(now_ns)
 
     def _drive(self, now_ns: int) -> None:
-        """Start the view if those we can hear have answered; else ask them again; else give up."""
+        """Start the view if the nodes that we hear have promised; else ask them again, or give up after a lease."""
         state, settings = self._state, self._state.settings
         if state.view.ballot != self._ballot or state.started:
             self.stage = Stage.IDLE

@@ -2,10 +2,10 @@
 """Which groups a node can serve. A group goes to the nodes with the smallest *burden* there; the others count as weight
 0, and stay members with their lease.
 
-Nodes are judged against each other: a rule that nobody serves any more makes no node worse than another. What hinders a
-node is its own business; it tells the others the worst of it and its burden, by group, in its heartbeats. When a burden
-has become smaller the node says RECOVERING for a hold-down, which doubles with every repetition, so that an application
-that dies every second does not move clients every second.
+Nodes are judged against each other: a rule that nobody serves any more makes no node worse than another. Each node
+finds out by itself what hinders it. Its heartbeats carry its worst hindrance and its burden for each group. When a
+burden has become smaller the node says RECOVERING for a hold-down, which doubles with every repetition, so that an
+application that dies every second does not move clients every second.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Hindered = tuple[frozenset[NodeId], ...]
 """By group, the nodes that count as weight 0 there; () if there are none."""
 
 _RULE = 2
-"""The burden of each rule that nobody listens for. 1 more: the node recovers."""
+"""The burden of each rule without a listener. A node that is recovering adds 1."""
 _NOTHING = 255
 """The burden of a node that can serve nothing of the group."""
 
@@ -44,10 +44,10 @@ class Fitness:
         self.said = b""
         """For heartbeats: the worst hindrance of each group, without zeros at the end."""
         self.burdens = b""
-        """For heartbeats, in the same way."""
+        """For heartbeats: the burden of each group, without zeros at the end."""
 
     def change(self, now_ns: int, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False) -> None:
-        """`hindrance` is there for so many rules of `group`; 0 or False: for none.
+        """`hindrance` now affects `count` rules of `group`; 0 or False: none.
 
         `is_ordered`: a person wants it, for example a restart. That makes no later hold-down longer.
         """
@@ -63,7 +63,7 @@ class Fitness:
         self.note(now_ns)
 
     def renumber(self, now_ns: int, before: Settings, config: Settings) -> None:
-        """`config` is in force instead of `before`: groups keep by name what is said of them."""
+        """`config` replaces `before`: each group keeps its hindrances and hold-down, matched by name."""
         places = {name: group for group, name in enumerate(config.groups)}
         numbers = {group: places[name] for group, name in enumerate(before.groups) if name in places}
         self.there = {(numbers[group], why): count for (group, why), count in self.there.items() if group in numbers}
@@ -115,15 +115,15 @@ def _burden(state: State, node: NodeId, group: int) -> int:
 
 
 def _counts_alike(state: State, node: NodeId) -> bool:
-    """What `node` said last has the group numbers of our view: not always while a configuration comes into force."""
+    """Whether `node`'s last heartbeat numbers groups as our view does. It may not during a change of configuration."""
     last = None if node == state.me else state.peers[node].last
     return last is None or last.config_ids[-1:] == (state.view.config_id,)
 
 
 def _burdens(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
-    """Of each node. One that we do not hear or understand keeps the state that the view gives it.
+    """The burden of each node. A node that we do not hear or understand keeps the state that the view gives it.
 
-    Otherwise two voters of which only one hears it would replace each other's views again and again.
+    Otherwise a voter that hears the node and a voter that does not would replace each other's views for ever.
     """
     before = state.view.hindered[group] if state.view.hindered else frozenset()
     heard = (node for node in nodes if state.hears(now_ns, node) and _counts_alike(state, node))
@@ -135,9 +135,9 @@ def _burdens(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) ->
 def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wishes) -> Hindered:
     """Which nodes should count as weight 0 in the next view.
 
-    A group goes to the nodes that lack the fewest of its rules, preferably not recovering ones. Where a drained
-    node lacks fewer than all others it serves (`View.weight`): a drain is a wish, and a refusal is worse. If nobody can
-    serve anything of the group, it stays.
+    A group goes to the nodes that lack the fewest of its rules, preferably not recovering ones. A drained node serves
+    if it lacks fewer rules than all others (`View.weight`): refusing clients is worse than ignoring a drain. If no node
+    can serve any rule of the group, the group stays where it is.
     """
     if not state.fitness.said and not state.view.hindered:
         peers = (state.peers[node].last for node in members if node != state.me)
@@ -152,8 +152,8 @@ def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wish
         if able and (not serving or min(burdens.values()) // _RULE < least // _RULE):
             serving, least = able, min(burdens.values())
         out = state.view.hindered[group] if state.view.hindered else frozenset()
-        # Who recovers and has clients all the same keeps them: after restarts in turn the first one to have recovered
-        # would else get everybody's.
+        # A recovering node that already has clients keeps them. Otherwise, when nodes restart in turn, the first node
+        # to recover would get all clients.
         worse = frozenset(node for node in serving if burdens[node] > least + (node not in out and not least % _RULE))
         if least == _NOTHING and state.view.hindered:
             before = state.view.hindered[group] & serving
@@ -163,7 +163,7 @@ def hindered(state: State, now_ns: int, members: frozenset[NodeId], wishes: Wish
 
 
 def guard(state: State) -> None:
-    """Tell the filter whose clients another member takes now, if that has changed."""
+    """Tell the filter of which groups another member can serve more rules than this node, if that has changed."""
     others = state.view.members - state.view.lacking - {state.me}
     groups = set()
     for group, table in enumerate(state.view.weights):

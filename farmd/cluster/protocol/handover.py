@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an engine leaves to the one that takes its place on the same server.
+"""The state that an engine (the ancestor) leaves to the engine that replaces it on the same server (the heir).
 
-To whom this node has promised anything, the heir is the same engine after a short stall: it knows every promise, the
-ballot that it refuses to go below, the adopted view, and what the filter has. All times are CLOCK_BOOTTIME, so a
-handover may be late. But it is the last word of its ancestor, who does nothing any more, neither in the kernel nor on
-the network.
+To its peers the heir looks like the same engine after a short stall: it knows every promise, the ballot that it refuses
+to go below, the adopted view, and what the filter has. All times are CLOCK_BOOTTIME, so a handover may be late. But
+after the handover the ancestor must do nothing more, neither in the kernel nor on the network.
 
-Boot id and sequence numbers stay behind, as they make the keys of datagrams; so do echoes of the ancestor's heartbeats,
-and what somebody else will say again soon. The heir's heartbeats name the first boot id of the line, so that voters
-support it at once. The handover is plain JSON with the messages' own binary form in it, so the next release reads it,
-too.
+Boot id and sequence numbers are not handed over, because the keys of datagrams depend on them. Neither are echoes of
+the ancestor's heartbeats, nor anything that peers or the daemon will repeat soon. The heir's heartbeats name the first
+boot id of the line, so that voters support it at once. The handover is plain JSON with the messages' own binary form in
+it, so the next release reads it, too.
 """
 
 from __future__ import annotations
@@ -46,8 +45,8 @@ Kind = TypeVar("Kind", bound=ClusterMessage)
 
 
 def bequeath(state: State) -> Handover | None:
-    """Everything that the heir must know; this engine is dead from here on. None: not now, as it waits for the disk or
-    leaves the farm."""
+    """Halt this engine, and return everything that the heir must know. None: not now, because the node waits for its
+    disk or leaves the farm."""
     if state.halted or state.leaving or state.writing is not None:
         return None
     state.halted = True
@@ -65,7 +64,7 @@ def bequeath(state: State) -> Handover | None:
         "contested": state.contested,
         "planes": [astuple(planes) for planes in state.planes],
         "tables": NO_CONFIG if state.tables is None else state.tables.config_id,
-        # Whether somebody listens is looked up anew.
+        # The heir checks for missing listeners by itself.
         "hindrances": [
             [*key, count] for key, count in state.fitness.there.items() if key[1] is not Hindrance.NO_LISTENER
         ],
@@ -81,7 +80,7 @@ def bequeath(state: State) -> Handover | None:
 def inherit(state: State, now_ns: int, handover: Handover) -> None:
     """Go on where the ancestor ended. Its deadline stands; only echoes of our own heartbeats extend it.
 
-    Raises LookupError, TypeError or ValueError if it says what we do not know.
+    Raises LookupError, TypeError or ValueError if this release cannot read the handover.
     """
     for name in _PLAIN:
         setattr(state, name, handover[name])
@@ -104,11 +103,12 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
     for group, hindrance, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Hindrance(hindrance), count)
     _take_filter(state, handover)
-    state.out.append(WantVote(state.wants_vote))  # The heir's shell knows nothing of it, and it is said only once.
+    # The core sends this only on a change, and the heir's shell has not heard it yet.
+    state.out.append(WantVote(state.wants_vote))
 
 
 def _take_filter(state: State, handover: Handover) -> None:
-    """The filter may be another one, too: tell it everything."""
+    """Write tables, planes, lease and routes again: the heir may have a new filter."""
     state.planes = tuple(Planes(*planes) for planes in handover["planes"])
     state.contested = tuple(handover["contested"])
     state.shares = state.unanswered = (0,) * len(state.planes)

@@ -22,7 +22,7 @@ class HoldDown:
         self._failures: dict[int, tuple[int, int]] = {}
 
     def renumbered(self, timing: Timing, numbers: Mapping[int, int]) -> Self:
-        """The same failures under other numbers, by the old ones; what has no new number is forgotten."""
+        """A copy in which `numbers` maps old numbers to new ones. Failures without a new number are forgotten."""
         made = type(self)(timing)
         made._failures = {numbers[old]: known for old, known in self._failures.items() if old in numbers}
         return made

@@ -18,22 +18,22 @@ _KEPT_SENDS = 256
 
 
 class Promises:
-    """What this voter stands by: for each incarnation of a node until when, and under which view (rule 2).
+    """What this voter stands by: for each incarnation of a node, until when and under which view (rule 2).
 
-    Kept by incarnation, so that a stray message of an old one can neither shorten nor release the promise to a new one.
-    Engines that took each other's place are one (`Heartbeat.line`).
+    Promises are kept by incarnation, so that a stray message of an old incarnation can neither shorten nor release the
+    promise to a new one. An engine and its heirs count as one incarnation (`Heartbeat.line`).
     """
 
     def __init__(self, length_ns: int = 0) -> None:
         self.length_ns = length_ns
-        """By the lease of the adopted view: the nodes that we support count by the same."""
+        """Follows from the lease in the adopted view, by which the nodes that we support count, too."""
         self.given: dict[tuple[NodeId, BootId], tuple[int, Ballot]] = {}
         """Until when, and under which ballot."""
 
     def give(self, now_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
         """Stand by `node` under `ballot` for the promise's length from now.
 
-        No promise gets shorter, also when `timing` does: the lease that rests on it stands.
+        A promise never gets shorter, even if `timing` does: a lease may still rest on it.
         """
         before_ns, _ = self.given.get((node, boot), (NEVER_NS, ballot))
         self.given[node, boot] = (max(before_ns, now_ns + self.length_ns), ballot)
@@ -57,7 +57,7 @@ class Promises:
         return latest
 
     def blocking(self, now_ns: int, ballot: Ballot, moved: Callable[[NodeId, BootId], bool]) -> int:
-        """Until when promises under older views forbid a lease under `ballot` (rule 6); not above `now_ns`: they don't.
+        """Until when promises under older views forbid a lease under `ballot` (rule 6); at most `now_ns` if none does.
 
         `moved(node, boot)`: that incarnation has said that it adopted exactly `ballot`, so it released what it had to.
         """
@@ -126,7 +126,7 @@ class Lease:
         self.proven = False
 
     def self_made(self, deadline_ns: int) -> None:
-        """A deadline that rests on nobody's promise (profile `available`, alone)."""
+        """Set a deadline that rests on no voter's promise: this node serves alone (`alone`)."""
         self.deadline_ns = max(self.deadline_ns, deadline_ns)
         self.proven = True
 

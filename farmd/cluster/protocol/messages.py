@@ -76,24 +76,24 @@ class Heartbeat:
     holding: bool
     """It holds connections of buckets that moved away."""
     alone: bool
-    """It serves without its peer's consent (profile `available`)."""
+    """It serves without its peer's consent (see `alone.py`)."""
     leaving: bool
     unfit: bool
     """Clients cannot reach it: its service network is down."""
     counted: bool
-    """The next two were counted under this view: before that, a zero says nothing about a drain."""
+    """`established` and `held` were counted under this view. Until then a zero does not mean that a drain is done."""
     established: int
     held: int
     heard: tuple[Heard, ...]
     config_ids: tuple[ConfigId, ...] = ()
-    """The configurations that it could use: first what its farm.toml says now (`State.offers`)."""
+    """The configurations that the sender could use. The first is that of its present farm.toml (`State.offers`)."""
     hindered: bytes = b""
     """By group, why it cannot serve new clients there (`Hindrance`); groups beyond the end are fine."""
     burdens: bytes = b""
     """By group, how much of it the node cannot serve (`fitness.py`)."""
     line: BootId = _UNKNOWN
-    """The first incarnation of those that took each other's place, so that nothing that they were promised is in the
-    way."""
+    """The boot id of the first engine in a line of heirs. Voters support an heir at once, without waiting for their
+    promises to its ancestors to end."""
     deaf: bool = False
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
 
@@ -155,7 +155,7 @@ class Promise:
 class Start:
     """Rule 6. `contested` has a plane a group: buckets that a live node other than the owner claims.
 
-    `holders` says who those are, in layers by group (`farmd.model.routes`); only a directed farm sends it.
+    `holders` names those nodes, in layers by group (`farmd.model.routes`); only a directed farm sends it.
     """
 
     ballot: Ballot
@@ -180,7 +180,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Macs:
-    """Where the sender is on each of its service interfaces, in the order of its farm.toml (delivery `directed`).
+    """The sender's MAC address on each service interface, in the order of its farm.toml (delivery `directed`).
 
     For the engine's shell; the core has no use for it.
     """

@@ -75,7 +75,7 @@ def _changes(state: State, before: View, view: View) -> None:
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
     _hindered(state, before, view)
-    is_ours = state.settings.config_id == view.config_id  # Else its groups are not those whose names we know.
+    is_ours = state.settings.config_id == view.config_id  # Otherwise we do not know the names of the view's groups.
     for group, (old, new) in enumerate(zip(before.weights, view.weights, strict=True)):
         if old == new:
             continue
@@ -89,7 +89,7 @@ def _changes(state: State, before: View, view: View) -> None:
 def _hindered(state: State, before: View, view: View) -> None:
     """Which nodes give their share of a group to others, and which have it back."""
     if not state.settings.config_id == before.config_id == view.config_id:
-        return  # Its groups are not those whose names we know.
+        return  # We do not know the names of these views' groups.
     for group, name in enumerate(state.settings.groups):
         was, now = (one.hindered[group] if group < len(one.hindered) else frozenset() for one in (before, view))
         to = sorted({NodeId(owner) for owner in view.owners[group]} & view.members)

@@ -2,8 +2,8 @@
 """Which members the next view should have (rule 4). Pure questions about a node's memory; nothing is changed here.
 
 A member is *quiet* when some heartbeats are missing, a *suspect* when our promise to it is nearly over, and *gone* when
-so few voters may still stand by it that it cannot renew its lease. Only the gone are left out, so a node that one voter
-cannot hear but a majority can stays in.
+so few voters may still stand by it that it cannot renew its lease. Only members that are gone are left out. So a node
+stays in if a majority hears it, even if one voter does not.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from farmd.model.view import NO_BALLOT, ConfigId, View
 
 @dataclass(slots=True)
 class Poll:
-    """What voters answered to one question: their view, and until when each of them stands by whom (our clock)."""
+    """The voters' answers to one question: their views, and until when each stands by each node (on our clock)."""
 
     replies: dict[NodeId, PreVoteReply] = field(default_factory=dict)
     until_ns: dict[NodeId, dict[NodeId, int]] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class NextView:
 
 
 def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> NextView:
-    """What the next view should be. Without a `poll` only nodes that said goodbye are gone: it tells whether to ask."""
+    """What the next view should be. Without a `poll` only nodes that said goodbye are gone: use that before asking."""
     members = state.view.members
     left = frozenset(node for node in members if node != state.me and state.peers[node].left)
     gone, not_before_ns = left, NEVER_NS
@@ -67,7 +67,7 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
         return replace(unchanged(state), not_before_ns=not_before_ns)
     config_id = _config_id(state, now_ns, stay)
     stay &= state.configs[config_id].nodes
-    # A server that is removed while it is drained comes back as any other.
+    # Forget the drain of a server that was removed, so that it is not drained when it is added again.
     if wishes.drained:
         wishes = replace(wishes, drained=wishes.drained & state.configs[config_id].nodes)
     joiners = _joiners(state, now_ns, stay, config_id, poll) - wishes.leaving
@@ -106,7 +106,7 @@ def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> Vie
 
 
 def _by_name(state: State, config_id: ConfigId, idle: Hindered) -> Hindered:
-    """`idle` has the groups of the adopted view; in the order of `config_id` they are the same by name."""
+    """Reorder `idle` from the groups of the adopted view to the groups of `config_id`, matched by name."""
     old, new = state.configs.get(state.view.config_id), state.configs[config_id]
     if old is new or not idle:
         return idle
@@ -116,7 +116,7 @@ def _by_name(state: State, config_id: ConfigId, idle: Hindered) -> Hindered:
 
 
 def _config_id(state: State, now_ns: int, members: frozenset[NodeId]) -> ConfigId:
-    """A new configuration comes into force when all members want it. Where none is in force, that which most have."""
+    """The next configuration: the newest if all members want it; else the one in force; else what most nodes have."""
     now, newest = state.view.config_id, state.newest
     if members and newest != now and state.ready(newest):
         return newest
@@ -137,13 +137,13 @@ def _lacks(state: State, node: NodeId, config_id: ConfigId) -> bool:
 
 
 def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[NodeId]:
-    """Without those that clients cannot reach; if they can reach nobody, leaving anybody out would gain nothing."""
+    """`members` without the nodes that clients cannot reach. If clients can reach no member, all members stay."""
     unfit = state.unfit_nodes() if state.patience.believes_unfit(now_ns) else frozenset()
     return members - unfit or members if unfit else members
 
 
 def unchanged(state: State) -> NextView:
-    """While a member is quiet nothing is changed that can wait: its promise would hold up everybody's lease."""
+    """The adopted view as it is. Changes wait while a member is quiet: the promise to it would delay every lease."""
     view = state.view
     wishes = Wishes(view.drained, view.weights, frozenset(), (), view.hindered)
     return NextView(view.members, wishes, NEVER_NS, view.config_id, view.lacking)
@@ -152,7 +152,7 @@ def unchanged(state: State) -> NextView:
 def ahead(state: State, now_ns: int) -> bool:
     """A voter that we hear has adopted a newer view than we have, and nobody brought it to us.
 
-    The view of a peer that serves alone does not count: it comes back by way of its hold-down.
+    The view of a peer that serves alone does not count: that peer rejoins after its hold-down.
     """
     if state.is_invited(now_ns):
         return False
@@ -178,11 +178,12 @@ def _suspect_ns(state: State, node: NodeId) -> int:
 
 
 def _silent_ns(state: State, node: NodeId) -> int:
-    """Half a heartbeat before our promise to it is over; or when it has long had no lease though we do support it."""
+    """Half a heartbeat before our promise to `node` ends; sooner if we support it and it has long had no lease."""
     peer = state.peers[node]
     until_ns = max(state.promises.until(node), state.adopted_ns + state.promise_ns)
     if peer.supported_ballot == NO_BALLOT and peer.mutual_ns != NEVER_NS:
-        return until_ns + 2 * state.heartbeat_ns  # It began anew, and is promised nothing before (`voting.support`).
+        # It restarted, and gets no new promise until the old one ends (`voting.support`).
+        return until_ns + 2 * state.heartbeat_ns
     silent_ns = until_ns - state.heartbeat_ns // 2
     if peer.idle_ns == NEVER_NS:
         return silent_ns
@@ -217,7 +218,7 @@ def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> 
 
 
 def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
-    """From when on fewer than a majority can stand by `node`, less the lead; FAR_NS if a majority may at any time."""
+    """When fewer than a majority can still stand by `node`, minus `lead_ns`; FAR_NS if that time is not known."""
     roll = state.view.roll
     ends: dict[NodeId, int] = {}
     for voter in roll.voters:
@@ -239,7 +240,8 @@ def _joiners(
 ) -> frozenset[NodeId]:
     """Nodes to let in: steadily heard for their hold-down, or at once if nobody serves.
 
-    Also at once who serves beside us, if its disk has our roll: it could not adopt the view before.
+    A node that serves `beside` us is let in at once, too, when its disk has our roll. Before that it could not adopt
+    the view.
     """
     settings = state.configs[config_id]
     serving = bool(stay)
@@ -258,7 +260,7 @@ def _joiners(
         # A node that refuses the roll would get buckets and never open them. It comes in after the next roll.
         if (serving and (peer.last.unfit or peer.refuses(state.view.roll))) or not state.has(node, config_id):
             continue
-        # Two that serve alone serve everything twice: the sooner they share, the better.
+        # Two nodes that each serve alone answer every client twice: the sooner they share a view, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside
         if not serving or both_alone or now_ns - peer.steady_ns >= _hold_down_ns(state, now_ns, node, stay):
             ripe.add(node)
@@ -268,9 +270,10 @@ def _joiners(
 
 
 def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeId]) -> int:
-    """Short if `node` would run a database that none of `stay` serves, which would else be dark for up to a minute.
+    """The hold-down of `node`. It is short if `node` would run a database that no node of `stay` serves.
 
-    The node that served it last waits the shortest hold-down all the same: the other node may be taking over.
+    The database would otherwise be down for up to a minute. The node that served it last still waits the shortest
+    hold-down, because the other node may be taking over.
     """
     view, in_force = state.view, state.configs.get(state.view.config_id)
     said, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]

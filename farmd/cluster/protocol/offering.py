@@ -19,7 +19,7 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
     state.newest = known[0].config_id
     force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
     if force is not None and (state.tables is None or state.tables.config_id != force.config_id):
-        # We lacked what is in force. The view may give us a share all the same, if its proposer did not know that.
+        # We lacked the configuration in force. The view may still give us a share, if its proposer did not know that.
         write(state, now_ns, without_taken(state, state.view, force, planes_under(state, force)))
         use_config(state, now_ns, force)
         state.shares = state.view.shares(state.me, state.plane_of)
@@ -30,7 +30,7 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
 
 
 def withdraw(state: State, now_ns: int) -> None:
-    """Until the next `offer` only the tables of now can be used: the daemon is about to write the others."""
+    """Until the next `offer` only the tables in use are available: the daemon is about to overwrite the other set."""
     before = state.configs
     _forget(state)
     if state.configs.keys() != before.keys():

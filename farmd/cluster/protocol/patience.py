@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells a switch that failed from a node that failed. Pure.
+"""Tells a failed switch from a failed node. Pure.
 
-All nodes lose a switch together, but they notice it, and get it back, one after the other. The first ones must not give
-up the last: that would reset its connections. Patience only delays a view, so no promise rests on it.
+All nodes lose a switch together, but they notice it, and get it back, one after the other. The first nodes that are
+back must not give up the last node: that would reset its connections. Patience only delays a view, so no promise rests
+on it.
 """
 
 from __future__ import annotations
@@ -28,14 +29,15 @@ class SwitchPatience:
     unfit_ns: int = FAR_NS
     """... that say that clients cannot reach them."""
     _outage_ns: int | None = FAR_NS
-    """Since when this voter hears no majority, or all members are unfit; None: not now. FAR_NS: since its start."""
+    """Since when this voter hears no majority, or all members are unfit. None: no outage. FAR_NS: since its start."""
     _granted_ns: int = NEVER_NS
 
     def note(self, state: State, now_ns: int, *, has_majority: bool) -> None:
         """Call it before each decision about the members."""
         members, since_ns = state.view.members, self._outage_ns
         unfit = state.unfit_nodes() & members
-        # A shorter loss of all carriers than `contact_ns` costs no majority. A node notices its end within a heartbeat.
+        # If all carriers are lost for less than `contact_ns`, the majority remains. So wait that long, and one
+        # heartbeat more, in which a node notices that its carrier is back.
         self.unfit_ns = min(self.unfit_ns, now_ns + state.contact_ns + state.heartbeat_ns) if unfit else FAR_NS
         if not has_majority or (unfit and unfit == members):
             self._outage_ns = now_ns if since_ns is None else since_ns
@@ -43,11 +45,11 @@ class SwitchPatience:
         self._outage_ns = None
         if since_ns is None or since_ns == FAR_NS:
             return
-        # Once for each silent member. Else a link that flaps would keep a dead node in the view for as long as it does.
+        # Wait only once for each silent member. Otherwise a flapping link would keep a dead node in the view.
         if all(state.peers[node].mutual_ns >= self._granted_ns for node in members - {state.me}):
             self._granted_ns = now_ns
             self.silent_ns = now_ns + max(state.promise_ns, min(now_ns - since_ns, _SWITCH_NS))
 
     def believes_unfit(self, now_ns: int) -> bool:
-        """Whether members that say so are left out now."""
+        """Whether members that report being unfit are left out now."""
         return now_ns >= max(self.unfit_ns, self.silent_ns)

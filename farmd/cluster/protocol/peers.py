@@ -11,7 +11,7 @@ from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import NO_BALLOT, Ballot, Roll
 
 _SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
-"""How long a silent peer is looked for, and how long it is sent to on both ways then."""
+"""How long a silent peer gets broadcast frames, and how long they go on after the last reason for them."""
 
 
 def boot_tag(boot: BootId) -> int:
@@ -59,7 +59,7 @@ class Peer:
 
     @property
     def line(self) -> BootId | None:
-        """Its first incarnation, if others took that one's place: see `Heartbeat.line`."""
+        """The boot id of the first engine in its line of heirs: see `Heartbeat.line`."""
         return self.last.line or self.last.boot if self.last else None
 
     @property
@@ -73,7 +73,7 @@ class Peer:
         return self.last is not None and self.last.proposes
 
     def refuses(self, roll: Roll) -> bool:
-        """It can adopt no view with `roll`: its disk has another one, and it has lost its view with this one."""
+        """The peer cannot adopt a view with `roll`: `roll` does not cover its disk's roll, and its view is older."""
         return self.disk is not None and self.ballot < roll.since and not roll.covers(self.disk)
 
     def accept(self, now_ns: int, heartbeat: Heartbeat) -> bool:
@@ -96,10 +96,10 @@ class Peer:
         self.mutual_ns = now_ns
 
     def is_astray(self, now_ns: int, gap_ns: int, since_ns: int) -> bool:
-        """What we send may go elsewhere: it has not said for `gap_ns` that it hears us, or does not where clients are.
+        """Whether our datagrams may go astray: the peer is `deaf`, or has not said for `gap_ns` that it hears us.
 
-        Somebody who says that he has its address, or sends from its MAC address, gets what is meant for it. For a peer
-        that has been silent for long, counted from `since_ns` at the earliest, nothing is tried any more.
+        A host that claims the peer's address, or sends from its MAC address, gets the frames that are meant for the
+        peer. We stop trying when the peer has been silent for long, counted from `since_ns` at the earliest.
         """
         silent_ns = now_ns - max(self.mutual_ns, since_ns)
         deaf = self.last is not None and self.last.deaf

@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients that knocked while their bucket had no owner: their SYNs are answered by the new one.
+"""The new owner of a bucket answers the SYNs that clients sent while the bucket had no owner.
 
-Every filter keeps the SYNs of other nodes' buckets and marks those that somebody answered. When our share opens, what
-is left is given to our stack:
+Every filter keeps the SYNs of other nodes' buckets and marks those that a node answered. When our share opens, the
+unanswered SYNs are given to our stack:
 
 - *At once*, if nobody else can have answered: the old owner is lost, its clients could not reach it, its application
   is gone, or it was this node.
 - *Later*, if the old owner lives: it may have answered just before it let go, and the client's next segment, which
-  would show that, is on its way. First come those that knocked when it had let go; older ones only when clients with a
-  long way have gone on, too. A second answer does no harm (the filter sends the client's ACK to the node that it
-  belongs to), but it is work for nothing, and noise on the client's side.
+  would show that, is on its way. The SYNs that came after the old owner let go are replayed first. Older SYNs wait
+  until distant clients have had time to send their next segment, too. A second answer does no harm (the filter sends
+  the client's ACK to the node that it belongs to), but it is work for nothing, and noise on the client's side.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from farmd.cluster.protocol.state import State
 from farmd.model.buckets import plane_from_bits
 
 LOOK_BACK_NS = 4_000_000_000
-"""Clients send a SYN again 1, 3 and 7 s after the first, so whoever waits was heard in this time."""
+"""Clients send a SYN again 1, 3 and 7 s after the first, so every waiting client has sent one within this time."""
 ROUND_TRIP_NS = 150_000_000
-"""By then most clients that were answered have gone on. One whose SYN was lost waits so long, instead of a second."""
+"""By then most answered clients have sent their next segment. An unanswered client waits this long, not a second."""
 LONG_TRIP_NS = 1_000_000_000
-"""By then all have."""
+"""By then all answered clients have sent their next segment."""
 SPREAD_NS = 20_000_000
 """The old owner lets go at most so long before this node adopts the view."""
 
@@ -35,7 +35,7 @@ def replay(state: State, now_ns: int, before: tuple[int, ...]) -> None:
 
 
 def replay_elsewhere(state: State, now_ns: int) -> None:
-    """Delivery `directed`: a view has started. Clients whom only this node has seen are sent to their new owners."""
+    """Delivery `directed`: a view has started. Send SYNs that only this node has seen to their new owners."""
     if state.settings.directed and state.is_node and state.replaced is not None:
         if state.replaced.config_id != state.view.config_id or not state.has_config:
             return  # Buckets mean other clients now.
@@ -47,7 +47,7 @@ def replay_elsewhere(state: State, now_ns: int) -> None:
 
 
 def _answer(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
-    """Now where the old owner cannot have answered, later where it may have."""
+    """Replay SYNs of `moved` buckets: now if the old owner cannot have answered them, later if it may have."""
     replaced, hindered = state.replaced, state.view.hindered
     unfit = state.unfit_nodes()
     free, later = [], []

@@ -33,7 +33,7 @@ class SetWeight:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Take the asking node out of the farm; with `ready` also back from draining, which was only for that."""
+    """Take the asking node out of the farm. `ready`: also end its drain, which only prepared the leaving."""
 
     ready: bool = False
 

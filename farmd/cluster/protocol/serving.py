@@ -108,7 +108,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
 def without_taken(state: State, view: View, config: Settings | None, planes: tuple[Planes, ...]) -> tuple[Planes, ...]:
     """`planes` without connections to a database that another node takes.
 
-    The daemons here may hang, so that the old database runs on. Its clients would read what was.
+    The daemons here may hang while the old database runs on. Its clients would then read stale data.
     """
     left = list(planes)
     for group in (config or state.settings).fenced:
@@ -122,9 +122,9 @@ def without_taken(state: State, view: View, config: Settings | None, planes: tup
 def planes_under(state: State, config: Settings | None) -> tuple[Planes, ...]:
     """This node's planes by group of `config`, closed to new clients where its buckets mean other clients than now.
 
-    Until this node has opened its share of the present view, another node may still serve by an older configuration. It
-    may have had a rule that the present one lacks. So groups with a new rule are closed too: both nodes would answer.
-    Without a lease nothing is left: others may have reset this node's connections.
+    Until this node has opened its share of the present view, another node may still serve by an older configuration.
+    That configuration may have a rule that the present one lacks. So groups with a new rule are closed too, or both
+    nodes would answer. After a lost lease all planes are closed: other nodes may have reset this node's connections.
     """
     now = (CLOSED,) * len(state.planes) if state.lost else state.planes
     if config is None or _is_used(state, config):
@@ -189,8 +189,8 @@ def direct(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
 
 
 def tell_neighbours(state: State) -> None:
-    """One node says where the VIPs are. In a directed farm that moves neighbours to it, so only if they may be wrong:
-    at the beginning, also of this delivery, and when a member is lost.
+    """Let one node announce where the VIPs are. In a directed farm that draws the neighbours to this node, so it is
+    done only if they may be wrong: in the first view, in the first directed view, and when a member is lost.
     """
     before = state.last_started
     known = None if before is None else state.configs.get(before.config_id)
@@ -209,8 +209,9 @@ def promise(state: State, to: NodeId) -> None:
 def bring_up(state: State, now_ns: int, peer: Peer) -> None:
     """Give a peer the view or the START that it missed, if we know that this view is the living one.
 
-    Who serves alone brings its view only to a peer that has none: with an empty disk that could not vote otherwise.
-    One that serves beside us is asked into the next view: this one would take all its clients.
+    A node that serves alone sends its view only to a peer without a view: with an empty disk that peer could not vote
+    otherwise. A peer that serves `beside` us is invited into the next view instead, because the present view would take
+    all its clients.
     """
     if peer.id in state.beside(now_ns):
         return
@@ -229,7 +230,7 @@ def help_on(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
 
 
 def claims_of(state: State) -> tuple[int, ...]:
-    """By group of the view: buckets of which this node may have connections; all if it does not count like the view."""
+    """By group of the view, the buckets of which this node may have connections; all, if it uses other tables."""
     if state.tables is not None and state.tables.config_id == state.view.config_id:
         return tuple(planes.claims for planes in state.planes)
     used = any(planes.claims for planes in state.planes)
@@ -297,8 +298,8 @@ def open_share(state: State, now_ns: int) -> None:
 
 
 def expire(state: State, now_ns: int) -> None:
-    """Close everything once the deadline has passed. What this node holds it holds again if the lease comes back in
-    this view: until then the new owners leave those connections alone. In another view they may have reset them.
+    """Close everything once the deadline has passed. Held buckets are held again if the lease comes back in this view,
+    because until then the new owners leave those connections alone. In another view they may have reset them.
     """
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
         served = any(planes.claims for planes in state.planes)
@@ -334,7 +335,7 @@ def write(state: State, now_ns: int, planes: tuple[Planes, ...]) -> None:
     """Write `planes` if they differ from what the kernel has."""
     if planes == state.planes:
         return
-    # Each move has the whole time: connections of the one before may then have a little more.
+    # Each move restarts the drain deadline, so connections of an earlier move may be kept a little longer.
     if any(new.held | old.held != old.held for new, old in zip_longest(planes, state.planes, fillvalue=CLOSED)):
         state.held_since_ns = now_ns
     state.planes = planes
@@ -366,7 +367,7 @@ def check_settled(state: State, now_ns: int) -> None:
 def _may_hold(state: State, now_ns: int, node: NodeId) -> bool:
     """A live peer holds moved connections, or has not yet said whether it does under this view.
 
-    A member that this node alone does not hear lives: the next view is without one that nobody hears.
+    A member that only this node does not hear counts as alive. If no node hears it, the next view leaves it out.
     """
     peer = state.peers[node]
     is_lost = now_ns - peer.heard_ns > state.promise_ns and node not in state.view.members

@@ -20,7 +20,7 @@ RESTART_MARGIN_NS = 50_000_000
 
 @dataclass(frozen=True, slots=True)
 class Orders:
-    """What people had said of nodes in the last view that this one knew: a farm that begins anew goes on with it."""
+    """The drains and weights of the last view that this node knew. A farm that starts anew keeps them."""
 
     drained: frozenset[NodeId] = frozenset()
     weights: tuple[bytes, ...] = ()
@@ -48,7 +48,7 @@ class Settings:
     drain_deadline_ns: int = 3_600_000_000_000
     """After this long, connections of moved buckets are no longer kept."""
     directed: bool = False
-    """Neighbours know one node, which sends packets on to their owners (delivery `directed`)."""
+    """Neighbours send to one node, which passes packets on to their owners (delivery `directed`)."""
     config_id: ConfigId = NO_CONFIG
     """Which configuration this is."""
     groups: tuple[str, ...] = ()
@@ -63,7 +63,7 @@ class Settings:
     """For the text of events; a node without a name is called by its number."""
 
     orders: Orders = Orders()
-    """For an engine that starts."""
+    """The drains and weights with which an engine starts."""
 
     def __post_init__(self) -> None:
         if self.me not in self.everyone:
@@ -92,9 +92,9 @@ class Settings:
 
     @property
     def restart_ns(self) -> int:
-        """How long a voter stays silent after a start (rule 7): until the longest promise that it may have given.
+        """How long a voter stays silent after a start (rule 7): until any promise that it may have given is over.
 
-        That was as long as the view of then said, which may have been another configuration's.
+        The view before the start set the length of those promises, perhaps by another configuration.
         """
         longest_ns = max(self.timing.lease_ns, *(timing.lease_ns for timing in TIMINGS.values()))
         return replace(self.timing, lease_ns=longest_ns).promise_ns + RESTART_MARGIN_NS

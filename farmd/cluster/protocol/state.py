@@ -23,7 +23,7 @@ from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, Roll, View,
 
 
 class Peers(dict[NodeId, Peer]):
-    """By number. A node that no configuration names is one that was never heard."""
+    """By number. Looking up an unknown node gives a peer that was never heard."""
 
     def __missing__(self, node: NodeId) -> Peer:
         return Peer(node)
@@ -35,7 +35,7 @@ class ConfigStatus(NamedTuple):
     config_ids: AbstractSet[ConfigId]
     """The configurations that this node could use."""
     tables: ConfigId
-    """By which the filter places clients; NO_CONFIG before the first view."""
+    """The configuration whose tables the filter uses; NO_CONFIG before the first view."""
     voters: frozenset[NodeId]
     """All nodes that may be needed for a majority."""
     unwritten: Roll | None
@@ -55,7 +55,7 @@ class State:
     me: NodeId = field(init=False)
     peers: Peers = field(init=False)
     configs: dict[ConfigId, Settings] = field(init=False)
-    """The configurations that this node could use: the one in force and its farm.toml of now, if they are here."""
+    """The configurations that this node could use: the one in force and its present farm.toml, if it has them."""
     newest: ConfigId = field(init=False)
     """What this node's farm.toml says now."""
     tables: Settings | None = None
@@ -67,13 +67,13 @@ class State:
     waiting: tuple[NodeId, Propose] | None = None
     """A proposal whose roll is on its way to the disk."""
     writing: Roll | None = None
-    """What is on its way: one at a time, so that each covers what it replaces."""
+    """The roll that is being written. Only one at a time, so that each roll covers the roll that it replaces."""
     promises: Promises = field(init=False)
     lease: Lease = field(init=False)
     hold_down: HoldDown = field(init=False)
     fitness: Fitness = field(init=False)
     contact_ns: int = field(init=False)
-    """With the next two, read on every heartbeat, so computed once."""
+    """This and the next two times are read on every heartbeat, so they are computed once."""
     promise_ns: int = field(init=False)
     heartbeat_ns: int = field(init=False)
     line: BootId = field(init=False)
@@ -91,7 +91,7 @@ class State:
     started: bool = False
     started_ns: int | None = None
     start: Start | None = None
-    """The START of the adopted view, to be passed on to those who missed it."""
+    """The START of the adopted view, to be passed on to peers that missed it."""
     last_started: View | None = None
     replaced: View | None = None
     """The view that was in force before the last one that started."""
@@ -124,9 +124,9 @@ class State:
     """Buckets whose SYNs this node answers at `replay_ns`, if they are unanswered then."""
     replay_ns: int = FAR_NS
     gap_ns: int = 0
-    """Only SYNs that came later are answered then, and older ones after another while; 0: all at once."""
+    """Only SYNs after this time are answered at `replay_ns`, and older ones a while later; 0: all at once."""
     counted: bool = False
-    """The next two were counted under the adopted view."""
+    """`established` and `held` were counted under the adopted view."""
     established: int = 0
     held: int = 0
 
@@ -137,13 +137,13 @@ class State:
     """Clients cannot reach this node, though peers can: its service network is down."""
     unfit_since_ns: int = 0
     deaf: bool = False
-    """The same, or somebody gets what peers send to it there."""
+    """This node hears peers only by other networks: its service network is down, or another host gets its frames."""
     relieved: GuardClients = field(default_factory=GuardClients)
-    """Whose clients another node could take, as the filter was told last."""
+    """The groups of which another node can serve more rules, as the filter was told last."""
     alone: bool = False
     gateway: bool = False
     gateway_since_ns: int = NEVER_NS
-    """Since when it has been reached without a break."""
+    """Since when the gateway has answered without a break."""
     vote_until_ns: int = 0
     """Until then the third vote is ours; 0: it is not."""
     wants_vote: bool = False
@@ -192,11 +192,11 @@ class State:
 
     @property
     def decides_alone(self) -> bool:
-        """Its disk says that nobody else has to agree: the others were taken out, or people gave them up."""
+        """The roll on disk makes this node a majority: the other voters were taken out, or a person gave them up."""
         return self.disk is not None and self.disk.quorum({self.me})
 
     def beside(self, now_ns: int) -> frozenset[NodeId]:
-        """Nodes that serve without this one: people had it decide alone, though those were well."""
+        """Peers that serve outside of our view: a person told this node to decide alone, although they were well."""
         if not self.decides_alone:
             return frozenset()
         return frozenset(
@@ -206,7 +206,7 @@ class State:
         )
 
     def is_invited(self, now_ns: int) -> bool:
-        """We serve, and so does a node beside us that people had decide alone: it will ask us into its next view."""
+        """We serve, and so does a peer that a person told to decide alone. It will invite us into its next view."""
         return self.lease.deadline_ns > now_ns and any(
             peer.last is not None
             and peer.last.leased
@@ -242,11 +242,11 @@ class State:
         return any(self.me in roll.voters and roll.quorum(alive) for roll in (self.roll, self.present_roll))
 
     def alone_blocks(self, now_ns: int) -> bool:
-        """It serves alone, needs its peer for more, and that is not back."""
+        """This node serves alone, and can change no view by a majority until its peer is back."""
         return self.alone and not self.decides_alone and not any(self.alive(now_ns, node) for node in self.peers)
 
     def waits_outside(self, now_ns: int) -> bool:
-        """The farm is served and led without this node, which then does not let itself in before its hold-down."""
+        """Other nodes serve and lead the farm without this node. It must not propose itself in before its hold-down."""
         if not self.is_node or self.leaving or self.lease.deadline_ns > now_ns:
             return False
         return any(
@@ -269,7 +269,7 @@ class State:
 
     @property
     def misses_somebody(self) -> bool:
-        """A node that failed or left may have had clients of any bucket; this one, too, before it came back."""
+        """Whether connections of any bucket may be orphaned: a node failed or left, or this node has just come back."""
         before = self.replaced
         if before is None or self.me not in before.members:
             return True
@@ -277,13 +277,13 @@ class State:
 
     @property
     def roll(self) -> Roll:
-        """Whom we need for a change. The disk may be ahead of the view: a proposal came to nothing after we wrote."""
+        """The roll needed for a change. The disk's roll is ahead of the view's if a proposal failed after we wrote."""
         roll = self.disk or self.view.roll
         return roll.founded() if roll.since == NO_BALLOT == self.proven else roll
 
     @property
     def present_roll(self) -> Roll:
-        """Whom we need for a change that shall wait for no disk: as the adopted view says."""
+        """The roll needed for a change that must not wait for disks: that of the adopted view."""
         if self.decides_alone:
             return self.roll
         return self.view.roll if self.view.roll.since > NO_BALLOT < self.view.ballot else self.roll
@@ -295,13 +295,13 @@ class State:
         return present if present.quorum(able) else self.roll
 
     def has_roll(self, roll: Roll) -> bool:
-        """A view with this roll can be adopted at once. The adopted view's stays good when the disk has a newer one."""
-        if self.disk is None:  # Who has served alone has a view, but nothing on its disk.
+        """Whether a view with `roll` can be adopted without a write: it is the disk's roll or the adopted view's."""
+        if self.disk is None:  # A node that has served alone has a view, but nothing on its disk.
             return False
         return roll == self.disk or (self.view.ballot > NO_BALLOT and roll == self.view.roll)
 
     def agrees(self, roll: Roll, *, started: bool) -> bool:
-        """Whether a view with this roll may be adopted; an empty disk only follows, but for a farm's first view."""
+        """Whether a view with `roll` may be adopted. An empty disk takes only a started view or a farm's first view."""
         founds = roll.since == NO_BALLOT
         if self.disk is None:
             return started or founds
@@ -312,7 +312,7 @@ class State:
         self.proven = self.view.roll.since
 
     def learn(self, settings: Settings) -> None:
-        """Another configuration could be used, and names nodes that we may hear."""
+        """Note a configuration that this node could use, and listen to the nodes that it names."""
         self.configs[settings.config_id] = settings
         self.add_peers(settings.everyone)
 
@@ -327,7 +327,7 @@ class State:
         return self.view.config_id in self.configs
 
     def offers(self) -> tuple[ConfigId, ...]:
-        """What this node could use: first what its farm.toml says now, then what is in force if that is another."""
+        """The configurations that this node could use: its present farm.toml, then the one in force if that differs."""
         known = dict.fromkeys((self.newest, self.view.config_id))
         return tuple(config_id for config_id in known if config_id in self.configs)
 
@@ -342,10 +342,10 @@ class State:
         return config_id in self._offered(node)
 
     def ready(self, config_id: ConfigId) -> bool:
-        """The farm.toml of every member that `config_id` names says this now, so that it can come into force.
+        """Whether `config_id` can come into force: every member that it names has it as its present farm.toml.
 
-        One that names less than half of those who serve cannot: it may be an old one that came back with its server,
-        or lack the others by mistake. Who is taken out in order is drained first.
+        A configuration that names less than half of the serving members cannot. It may be an old file that came back
+        with its server, or lack the other nodes by mistake. A node that is removed on purpose is drained first.
         """
         if config_id not in self.configs:
             return False
@@ -354,7 +354,7 @@ class State:
         return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
 
     def _can_plan(self, now_ns: int) -> bool:
-        """We have the configuration in force, or a newer one that may follow it; else another node shall lead."""
+        """We have the configuration in force or a ready successor. Otherwise a live peer that has it shall lead."""
         config_id = self.view.config_id
         if not self.configs:
             return False

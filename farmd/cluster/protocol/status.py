@@ -89,7 +89,8 @@ def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
     if state.unfit if peer is None else peer.last is not None and peer.last.unfit:
         return MemberState.UNFIT
     if node not in state.view.members or not state.started:
-        serves = peer is not None and peer.last is not None and peer.last.leased  # It is this node that joins.
+        # The peer serves: this node is the one that joins.
+        serves = peer is not None and peer.last is not None and peer.last.leased
         return MemberState.UP if serves else MemberState.JOINING
     if node not in state.view.drained:
         return MemberState.UP

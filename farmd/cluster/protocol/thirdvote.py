@@ -1,20 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """The third vote of two servers: a small record in a store that both reach, changed by compare-and-swap. Pure.
 
-Two servers that lose each other have no majority. One may serve alone then: the one that wrote into the store that it
-does, and only for as long as it goes on writing.
+Two servers that lose each other have no majority. One server may serve alone then: the one that has written its claim
+into the store, and only for as long as it goes on writing.
 
 1. *Grant.* A successful write lets its server serve alone for V, counted from before the write was sent.
 2. *Claim.* A server writes over a record that is free or its own. Over the other's record it writes only after it has
-   seen it unchanged for longer than V, as the slowest clock may count it: by then the other's grant is over, and if the
-   other writes once more in between, our write fails.
+   seen it unchanged for longer than V, as the slowest clock may count it: by then the other server's grant is over. If
+   the other server writes once more in between, the claim fails.
 3. *Release.* Once the servers hear each other again the holder first gives up its grant, then frees the record.
 
 4. *Give way.* A holder that lacks the data of a module, which the other server may have, releases the record once and
    lets the other one claim it first.
 
 So no two servers have a grant at one instant, whatever is late or lost. A write without an answer may have been done:
-then the record is read again, and ours is ours.
+the server then reads the record again, and treats a record that names it as its own.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ NOBODY = NodeId(255)
 
 @dataclass(frozen=True, slots=True)
 class VoteRecord:
-    """What the store has. `count` rises with every write, so that an unchanged record is a silent holder."""
+    """What the store has. `count` rises with every write, so an unchanged record means that its holder is silent."""
 
     holder: NodeId = NOBODY
     count: int = 0
@@ -91,11 +91,12 @@ class ThirdVote:
     def want(self, now_ns: int, wanted: bool, *, gives_way: bool = False) -> list[VoteCommand]:
         """The engine lost its peer, or has it back. `gives_way`: the other server should have the vote, if it is there.
 
-        Call it again each second: only that ends the other one's time.
+        Call it again each second: only such a call ends the time in which this server gives way.
         """
         if not wanted:
             self._way_until_ns = NEVER_NS
-        elif gives_way and self._way_until_ns == NEVER_NS:  # Once: if the other one is off, this one serves the rest.
+        # Give way only once: if the other server is off, this server must serve the other modules.
+        elif gives_way and self._way_until_ns == NEVER_NS:
             self._way_until_ns = now_ns + WAY_NS
         wanted = wanted and now_ns >= self._way_until_ns
         if wanted != self._wanted:

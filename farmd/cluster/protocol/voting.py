@@ -15,8 +15,8 @@ from farmd.model.view import NO_BALLOT, Ballot
 def support(state: State, now_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
     """Rule 2. The first echo under a view is sent at once, because the node may be waiting for it to open.
 
-    An engine that did not take another one's place has to wait until promises to that one are over: they may run on two
-    servers, as one is a copy of the other.
+    A restarted engine that is no heir gets no promise until our promises to the earlier engine are over. Both engines
+    may be running, on two servers of which one is a clone of the other.
     """
     line = heartbeat.line or heartbeat.boot
     if heartbeat.line and state.promises.forbids(now_ns, peer.id, {line, heartbeat.boot}):
@@ -45,7 +45,7 @@ def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> N
 
 
 def reply(state: State, now_ns: int, to: NodeId, ballot: Ballot, *, granted: bool) -> None:
-    """Tell a proposer whether we agree, and what we know that it may not."""
+    """Tell a proposer whether we agree, with our ballots, our remaining promises and the roll on our disk."""
     # A view that one node made alone binds nobody: the proposer shall not fetch it and close everything for it.
     adopted = NO_BALLOT if state.alone else state.view.ballot
     highest = max(state.reserved, state.view.ballot)
