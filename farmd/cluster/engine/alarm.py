@@ -10,7 +10,7 @@ from farmd.base.clock import boot_ns
 
 
 class Alarm:
-    """One call at a time. Most heartbeats leave the time as it is, so to set the same again costs nothing."""
+    """Holds one pending call. Setting the same time again, as most heartbeats do, costs nothing."""
 
     def __init__(self, call: Callable[[], None]) -> None:
         self._call = call
@@ -18,7 +18,7 @@ class Alarm:
         self._timer: asyncio.TimerHandle | None = None
 
     def set(self, at_ns: int) -> None:
-        """Call then (CLOCK_BOOTTIME), and at no time that was set before."""
+        """Call at `at_ns` (CLOCK_BOOTTIME) instead of at the time that was set before."""
         if at_ns == self._at_ns:
             return
         if self._timer is not None:

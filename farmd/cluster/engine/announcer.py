@@ -8,8 +8,9 @@ In `flood` and `multicast` a frame says "at the virtual MAC" and comes from the 
 never learn where the virtual MAC is. Neighbours that missed it, or that heard the former server later, are reminded
 once a minute. In `directed` it says "here", and nobody is reminded: a neighbour may know any living node.
 
-A few rounds, because a frame may get lost and some neighbours ignore a change that follows too closely on another; in
-small bursts, because the engine's loop must not be late and switches limit broadcasts.
+The announcement is sent in a few rounds, because a frame may get lost and some neighbours ignore a change that follows
+another too closely. Each round is sent in small bursts, because the engine's loop must not be late and switches limit
+broadcasts.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Whereabouts:
 
     @classmethod
     def of(cls, told: Mapping[str, Any]) -> Self:
-        """As the daemon tells them over the line."""
+        """From the daemon's message on the line."""
         mac = bytes.fromhex(told["mac"])
         return cls(tuple(map(ip_address, told["vips"])), tuple(told["interfaces"]), mac or None)
 
@@ -62,7 +63,7 @@ class Announcer:
         self._wire: socket.socket | None = None
 
     def configure(self, places: Whereabouts) -> None:
-        """The daemon says what farm.toml has now; neighbours hear of it if it is news."""
+        """Take over the places of the present farm.toml, and announce them if they have changed."""
         news, self._places = places != self._places, places
         if news and self._speaks():
             self.announce()
@@ -77,12 +78,12 @@ class Announcer:
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
     def contradict(self) -> None:
-        """Another host has said that a VIP is its own: one node says at once where it is, but not again and again."""
+        """Another host claims a VIP. The spokesman announces the VIPs at once, unless rounds are under way."""
         if self._speaks() and not self._timers:
             self.announce()
 
     def remind(self) -> None:
-        """Begin to repeat what neighbours should know in any case."""
+        """Repeat the announcement of the virtual MAC every `REMIND_S` from now on."""
         self._reminder = asyncio.get_running_loop().call_later(REMIND_S, self.remind)
         if self._places.virtual_mac is not None and self._speaks():
             self._round()

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends a member its datagrams in frames for everybody on the link.
+"""Sends a member its datagrams in broadcast frames.
 
-The packet inside is for that member as ever, so all other hosts throw it away. It arrives also while somebody says that
-he has the member's address, or sends from its MAC address. By then a switch or this kernel brings ordinary frames to
-him, for eight seconds or more.
+The IP packet inside is still addressed to that member, so all other hosts throw it away. It arrives even while another
+host claims the member's address, or sends from its MAC address. A switch or this kernel then brings ordinary frames to
+that other host, for eight seconds or more.
 """
 
 from __future__ import annotations
@@ -25,29 +25,29 @@ from farmd.model.rules import Address
 _EVERYBODY = b"\xff" * 6
 _UDP, _FRAGMENT = 17, 44
 _PIECE_BYTES = 1400
-"""Of a datagram in one frame: fits into any Ethernet, and is a multiple of 8."""
+"""Bytes of a datagram in one frame: they fit into any Ethernet, and are a multiple of 8."""
 _CLASS = 0xC0
-"""As `farmd.cluster.engine.transport` gives all heartbeats."""
+"""The traffic class that `farmd.cluster.engine.transport` gives all heartbeats."""
 _HOPS = 1
 _LONG_NS, _BREAK_NS = 10_000_000_000, 1_000_000_000
-"""A detour without need ends after ten seconds. With need the next one begins at once."""
+"""An unneeded detour by broadcast ends after ten seconds. A needed one goes on without a break of a second."""
 
 
 class Thefts:
-    """Members that are sent to on both ways: for a moment because of a pause, for long because they are robbed."""
+    """Tracks members that get broadcast frames: briefly after a pause, for long if another host steals their frames."""
 
     def __init__(self) -> None:
         self._seen_ns: dict[NodeId, tuple[int, int]] = {}
         """When the detour began, and when there was reason for it last."""
 
     def note(self, now_ns: int, astray: Iterable[NodeId]) -> None:
-        """These need one now."""
+        """These members get broadcast frames now."""
         for node in astray:
             began_ns, last_ns = self._seen_ns.get(node, (now_ns, now_ns))
             self._seen_ns[node] = (now_ns if now_ns - last_ns > _BREAK_NS else began_ns, now_ns)
 
     def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[str, ...]:
-        """Who is robbed: has needed it for longer than one pause or start can explain, and is heard all the same."""
+        """Warn of each member that is heard, but has needed broadcast frames for longer than a pause explains."""
         return tuple(
             f"frames for {name(peer.node)} go to another host, which sends from its MAC address, or says that it has "
             "its address. Find out which port of the switch that host is at. If instead a cable has just failed "
@@ -67,7 +67,7 @@ class BroadcastFrames:
 
     def send(self, source: tuple[str, int], to: tuple[str, int], datagram: bytes) -> None:
         """Send from one of this host's addresses and ports to another host's."""
-        with suppress(OSError, KernelError):  # It is the second way: what is lost here may arrive on the first.
+        with suppress(OSError, KernelError):  # Broadcast is only the second way: the ordinary frame may still arrive.
             if self._wire is None:
                 self._wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
             own, other = ip_address(source[0]), ip_address(to[0])

@@ -36,7 +36,7 @@ class KeyedConfig:
     """Which configuration this is."""
 
     def __post_init__(self) -> None:
-        """Once, as it is a digest over everything."""
+        """Compute the id once, as it is a digest over everything."""
         object.__setattr__(self, "id", config_id(self.config, self.ring.hash_key))
 
     @classmethod
@@ -90,7 +90,7 @@ class ConfigStore:
         return known if known.id == config_id else None
 
     def orders(self, newest: ConfigId) -> Orders:
-        """What `write_orders` got last. Weights count for the configuration that they were set under."""
+        """What `write_orders` got last; without the weights if they were set under another configuration."""
         with suppress(OSError, ValueError, LookupError, TypeError):
             data = json.loads(self._orders.read_text())
             weights = tuple(map(bytes.fromhex, data["weights"])) if data["file"] == f"{newest:016x}" else ()

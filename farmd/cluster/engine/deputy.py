@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Does in a child of the engine what only a daemon does else, while none is there.
+"""While there is no daemon, a child process of the engine does work that the daemon normally does.
 
-The child needs no file that a failed upgrade or a wrong farm.toml may have broken: it has the engine's own memory.
+The child runs from the engine's memory. So it needs no program file, which a failed upgrade may have broken.
 """
 
 from __future__ import annotations

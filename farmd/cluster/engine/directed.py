@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The engine's part in delivery `directed`: routes into the filter, and MAC addresses from node to node.
 
-Engines of other deliveries write routes, too, and begin with the rest when a farm.toml wants `directed`. So it can come
-into force by a view. They never end it, as neighbours may still know one node alone when the delivery is another again.
+Engines of other deliveries write routes, too, and start the rest as soon as a farm.toml wants `directed`. So a view can
+put `directed` in force. An engine never stops this again: after a change to another delivery, neighbours may still send
+to one node only.
 
 Nodes tell each other their MAC addresses themselves, once a second and at once to a node whose own have changed. (The
 first message of a node that has just started is not believed until it has shown that it is no replay.) The
@@ -60,9 +61,9 @@ class Directed:
         self._timer: asyncio.TimerHandle | None = None
 
     def configure(self, interfaces: Sequence[str]) -> None:
-        """The daemon says what farm.toml has now: they may change while the engine runs."""
+        """Take over the interfaces of the present farm.toml: they may change while the engine runs."""
         if list(interfaces) != list(self._interfaces):
-            self._known.clear()  # What the others said was written for those of before.
+            self._known.clear()  # The peers' addresses were written for the old interfaces.
         self._interfaces = interfaces
         self._tell(None)
 
@@ -93,7 +94,7 @@ class Directed:
             self._routes.write(group, owners, following)
 
     def learn(self, sender: NodeId, message: Macs) -> None:
-        """A node says where it is. One that is new, or has changed, does not know about us yet either."""
+        """A peer tells its MAC addresses. If they are new to us, it probably lacks ours, too: tell it."""
         if self._known.get(sender) == message.macs:
             return
         for place, mac in enumerate(message.macs[: len(self._interfaces)]):

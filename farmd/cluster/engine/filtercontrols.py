@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine changes in the filter. A witness has none."""
+"""What the engine changes in the filter. A witness has no filter."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FilterControls:
-    """All of them. They are None where nothing is filtered: on a witness, or behind a load balancer."""
+    """The engine's handles on the filter. They are None on a witness and behind a load balancer."""
 
     planes: KernelPlanes | None = None
     tables: Generations | None = None
@@ -34,9 +34,9 @@ class FilterControls:
     plane_of: PlaneOf = plane_of
     """With a filter, the faster one in C."""
     put_in_place: Callable[[], None] = lambda: None
-    """Let the filter that they write to filter, if it does not yet: it has our planes and lease now."""
+    """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our planes and lease."""
     nat: Callable[[], None] | None = None
-    """Tells the filter for ever which connections NAT passes on here."""
+    """Keeps telling the filter which connections NAT passes on here; never returns."""
 
     @classmethod
     def open(cls, config: FarmConfig) -> Self:

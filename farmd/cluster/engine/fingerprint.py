@@ -26,7 +26,7 @@ def fingerprint(config: FarmConfig) -> str:
 def check_change(before: FarmConfig, after: FarmConfig) -> None:
     """Refused if `after` cannot take the place of `before`, however it is done.
 
-    Servers that have another name of the farm do not hear those that have not.
+    Servers with different names of the farm do not hear each other.
     """
     if after.farm != before.farm:
         step = f'Write `name = "{before.farm}"` in [farm] again. A new name needs `farmctl leave` on every server first'

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Read the farm's key file, and close one that others could read.
+"""Reads the farm's key file, and makes it private if others could read it.
 
-A copy by Ansible or from a backup often has mode 0644. If farmd refused it, the next restart would take the server
-out of its farm, and whoever wanted the keys has read them by then.
+A copy by Ansible or from a backup often has mode 0644. If farmd refused it, the next restart would take the server out
+of its farm, and that would protect nothing: the keys could already have been read.
 """
 
 from __future__ import annotations

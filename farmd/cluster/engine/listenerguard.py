@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that an application is gone, and that it is back.
 
-The filter asks at every new client whether somebody listens (`ebpf/guard.h`), and at datagrams, so the first one after
-the death raises the alarm. A node that has given a group away gets no new clients of it, so there this module looks for
-the listener itself until it is back.
+At every new client and at datagrams, the filter checks that a socket listens (`ebpf/guard.h`). So the first client
+after the application's death raises the alarm. A node that has given a group away gets no new clients of it, so there
+this module looks for the listener itself until it is back.
 
 Of a rule with several ports some may be unused for good, and a client of such a port is refused. The application is
 gone when nobody listens on any of them: then the rule is given away like one with a single port.
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
 _LOOK_EVERY_S = 0.05
 _REST = 20
-"""How many times as long as a look took passes until the next one: hundreds of rules may be missing."""
+"""The pause after a look is this many times as long as the look: hundreds of rules may be missing."""
 _RESTART_NS = 2_000_000_000
-"""So long do clients wait for an application that no node has."""
+"""How long clients are held back for an application that no other node can serve."""
 _RANGE_AGAIN_S = 1.0
 """How long a range whose application lives raises no further alarm: a port scan may try all of its ports."""
 
@@ -41,7 +41,7 @@ class ListenerGuard:
     """One node's watch over the applications behind its rules. A rule is watched, or it is
 
     - missing: nobody listens for it any more, so its group is given away;
-    - quiet: of its ports some is unused, and that was found a moment ago.
+    - quiet: a client has just tried an unused port of its range, so it raises no alarm for a while.
 
     When nobody listens, the filter holds new clients back. Another node answers them, or this one, if the application
     is back soon: it may be restarted on all nodes at once.
@@ -54,7 +54,7 @@ class ListenerGuard:
         tell: Callable[[Event], None],
         replayer: Replayer | None = None,
     ) -> None:
-        """`hinder(group, hindrance, rules)` tells the farm how many are hindered; `tell` tells people.
+        """`hinder(group, hindrance, rules)` tells the farm how many rules are hindered; `tell` tells people.
 
         `replayer` gives an application that is back those of its clients that were held back.
         """
@@ -89,7 +89,7 @@ class ListenerGuard:
         self._quiet.clear()
 
     def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
-        """The filter has these rules and so many groups now. Who was missing still is, perhaps under another number."""
+        """The filter has these rules and `groups` groups now. Missing rules stay missing, under their new indices."""
         missing = {_service(self._rules[index]): since_ns for index, since_ns in self.missing.items()}
         self.missing = {rule.index: missing[_service(rule)] for rule in rules if _service(rule) in missing}
         self._forget_quiet()
@@ -100,23 +100,23 @@ class ListenerGuard:
         self._write()
 
     def listened(self, rules: Sequence[Rule]) -> set[int]:
-        """The indices of those of `rules`, which come into force, for which somebody has listened here until now."""
+        """The indices of those new `rules` for which an application has listened here under the old rules."""
         known = {_service(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)}
         return {rule.index for rule in rules if _service(rule) in known}
 
     def others_could_take(self, groups: GuardClients) -> None:
-        """Of these groups, and of no others."""
+        """Other nodes could take the clients of exactly these groups."""
         self._relieved = groups
         self._write()
 
     def _write(self) -> None:
-        # Of several ports some may be unused for good, so clients of these are not held back.
+        # Some ports of a range may be unused for good, so its clients are not held back while the rule is served.
         known = {index for index, rule in self._rules.items() if len(rule.ports) == 1 and index not in self.missing}
         hold = known | set(filter(self._is_patient, self.missing))
         self._guard.watch(self._rules, self._rules.keys() - self.missing.keys() - self._quiet.keys(), hold)
 
     def _is_patient(self, index: int) -> bool:
-        """Somebody will answer its clients. Else a refusal is honest."""
+        """Whether to hold a missing rule's clients back: another node, or a restart, may soon answer them."""
         return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
 
     def _say(self, group: int) -> None:
@@ -127,7 +127,7 @@ class ListenerGuard:
         self._lose(self._guard.alarms())
 
     def examine(self, rules: Sequence[int]) -> None:
-        """farmd has found nobody who serves these, and no client has come who would have told."""
+        """Check rules that farmd has found unserved. No client has come yet that would have raised the alarm."""
         known = self._rules.keys() & set(rules)
         self._lose({index for index in known if not self._is_served(self._rules[index], unsure=True)})
 
@@ -140,7 +140,7 @@ class ListenerGuard:
                 continue
             self.missing[index] = boot_ns()
             lost.append(rule)
-        # Once for all of them: an application may have hundreds, and the lease runs meanwhile.
+        # Tell the core once for each group: an application may have hundreds of rules, and the lease runs meanwhile.
         for group in sorted({rule.group for rule in lost}):
             self._say(group)
         if lost:
@@ -156,7 +156,7 @@ class ListenerGuard:
         self._write()
 
     def _is_served(self, rule: Rule, *, unsure: bool) -> bool:
-        """By a listener; or by NAT, since farmd has found that out. `unsure` if the kernel does not say."""
+        """Whether a listener serves `rule`, or NAT does, as farmd has found. `unsure` if the kernel does not say."""
         if not self._guard.has_listened(rule.index):
             return True
         try:
@@ -185,7 +185,7 @@ class ListenerGuard:
         for group in sorted({rule.group for rule, _ in back}):
             self._say(group)
         if self.missing:
-            self._write()  # Its patience ends.
+            self._write()  # The time for holding clients back may be over.
             self._look_later(max(_LOOK_EVERY_S, _REST * (boot_ns() - begin_ns) / 1e9))
 
 

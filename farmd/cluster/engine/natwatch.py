@@ -2,7 +2,7 @@
 """Connections that NAT passes on, as `docker run -p` does: no socket of this host has the VIP, so the filter cannot ask
 for them. While buckets are in transition it is told which ones live here, and a drain counts them.
 
-farmd looks. While there is no farmd, the engine's deputy does (`watch_for_ever`)."""
+farmd watches these connections. While there is no farmd, the engine's deputy does (`watch_for_ever`)."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ class NatWatch:
         self._rules = RuleBook(config.rules)
         self._known: dict[Ends, tuple[int, int]] = {}
         self._ports: dict[Ends, tuple[int, int]] = {}
-        """Those whose connections were passed on at any time, as the filter is told."""
+        """Each VIP and port on which NAT has ever passed a connection on, in the form that the filter is told."""
         self._ballot: Ballot | None = None
         self._next_s = 0.0
 
     @property
     def finds(self) -> bool:
-        """Whether there were any at the last look: then new ones must be told soon."""
+        """Whether the last look found anything: then the filter must be told of new connections soon."""
         return bool(self._known)
 
     def look(self, ballot: Ballot | None, now_ns: int) -> None:

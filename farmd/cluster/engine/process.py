@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The engine process: runs the membership core over UDP and the kernel, and does nothing else.
 
-It alone writes planes and lease. No disk, name service, subprocess or HTTP on this loop: a late engine lets its own
-node serve nobody. Commands of the core are executed strictly in order: "release, then promise" makes the farm
-exclusive. If one fails the lease is closed and the engine ends: the kernel may be behind what peers were told.
+It alone writes planes and lease. No disk, name service, subprocess or HTTP on this loop: if the engine is late, its
+node loses the lease. Commands of the core are executed strictly in order: "release, then promise" makes the farm
+exclusive. If a command fails, the lease is closed and the engine ends: the kernel may be behind what peers were told.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class Engine:
         self._update_peers()
 
     def _update_peers(self) -> None:
-        """Have sockets, and exchange heartbeats, as the configurations of now say; also with all who must agree."""
+        """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
         now = self._endpoints()
         self._transport.bind(now)
         earlier = tuple(config.endpoints for config in self._configs.values())
@@ -144,7 +144,7 @@ class Engine:
         if self._directed is not None:
             self._directed.forget_routes()
         if self._is_heir:
-            self._wake()  # An heir's filter may be another one, too.
+            self._wake()  # An heir may have a new filter: write planes and lease at once.
         else:
             self._filter.close()
         if self._directed is not None:
@@ -210,7 +210,7 @@ class Engine:
         self._execute(self._node.request(boot_ns(), Leave()))
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """The event loop tells of an error that nobody caught; those outside of callbacks are about a daemon's line."""
+        """Handle an uncaught error. In a callback it ends the engine; elsewhere it concerns only a daemon's line."""
         error = context.get("exception")
         if "handle" in context and isinstance(error, Exception):
             self._fail(error)
@@ -276,7 +276,7 @@ class Engine:
         if self._tables is not None:
             self._tables.publish(config_id, () if self._listeners is None else self._listeners.listened(config.rules))
         self._announcer.move(config.virtual_mac)
-        if self._listeners is not None:  # Soon, as it may have something to tell the core, which is at work now.
+        if self._listeners is not None:  # Deferred: `set_rules` may call the core, whose commands still run.
             asyncio.get_running_loop().call_soon(self._listeners.set_rules, config.rules, len(config.settings.groups))
 
     # What the daemon asks ---------------------------------------------------------------------------------------
@@ -361,7 +361,7 @@ class Engine:
         self._execute(commands)
 
     def _endpoints(self) -> list[Endpoints]:
-        """Those of the configurations that this node could use."""
+        """The endpoints of the configurations that this node could use."""
         ids = self._node.config_status.config_ids
         return [config.endpoints for config_id, config in self._configs.items() if config_id in ids]
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Takes datagrams off the engine's sockets, hands on what members say, and bounds what anybody else can cost.
 
-A host that sends from a member's address can make us decrypt rubbish. The engine runs before all ordinary
-processes, so it spends a quarter of its time on that at the most: a socket that brought too much rubbish rests for a
-moment, and for a second it takes only datagrams with the numbers that members use next. So heartbeats get through a
-flood. A node that has just started may have to wait for a gap between two such seconds.
+A host that sends from a member's address can make us decrypt rubbish. The engine runs before all ordinary processes, so
+it spends a quarter of its time on that at the most: a socket that brought too much rubbish rests for a moment, and for
+a second it takes only datagrams with the numbers that members use next. So heartbeats get through a flood. A node that
+has just started may be heard only between two such seconds (*sieges*).
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from farmd.model.nodes import NodeId
 _BATCH = 64
 """Datagrams taken from one socket before the loop looks at its timers again."""
 _WAKE_NS = 30_000
-"""What a turn of the event loop costs besides."""
+"""What a turn of the event loop costs, on top of the datagrams."""
 _PATIENCE_NS = 1_000_000
 _SHARE = 4
 """One part in so many of the time may be spent on worthless datagrams."""
 _REMEMBER_NS = 10_000_000_000
 _SIEGE_NS = 1_000_000_000
 _NUMBERS_S = 0.01
-"""So long may a datagram be repeated in a siege. Its copies from other heartbeat networks come sooner."""
+"""For this long a siege lets a datagram's number in again. Its copies from other heartbeat networks come sooner."""
 _STRANGE = frozenset({DropReason.SHORT, DropReason.FOREIGN, DropReason.UNKNOWN_KEY, DropReason.FORGED})
-"""Whoever knows a key sends none of these. Replayed datagrams show by their number."""
+"""A sender that knows a key causes none of these. Replayed datagrams are recognised by their number."""
 _OF_ANOTHER_KEY = (DropReason.UNKNOWN_KEY, DropReason.FORGED)
 
 
@@ -79,13 +79,13 @@ class Receiver:
         self._heard = heard
         self._budget = Budget(boot_ns())
         self._warnings: dict[str, int] = {}
-        """And when there was reason for each of them last."""
+        """Each warning, and when there was last a reason for it."""
         self._stranger = ""
         """The address that rubbish came from last."""
         self._siege: asyncio.TimerHandle | None = None
         self._siege_end_ns = 0
         self._numbers: set[int] = set()
-        """Only datagrams with these are let in."""
+        """In a siege, only datagrams with these sequence numbers are let in."""
 
     def listen(self) -> None:
         """Read every socket whenever something waits in it, and close those that are not needed any more."""
@@ -114,7 +114,7 @@ class Receiver:
             else:
                 worthless += 1
                 self._refuse(own, source, datagram, opened)
-        if worthless == _BATCH:  # No network has so many copies: they are replayed.
+        if worthless == _BATCH:  # Honest copies never fill a whole batch: this is a replay.
             self._stranger = source[0]
         now_ns = boot_ns()
         if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / max(count, 1)):

@@ -34,7 +34,7 @@ class Replayer:
             self._go_on()
 
     def answer(self, group: int, since_ns: int) -> None:
-        """Answer all who have waited for a group's application since then."""
+        """Answer the clients that have waited for a group's application since `since_ns`."""
         self.begin(ReplaySyns((*[0] * group, ALL_BUCKETS), since_ns))
 
     def _go_on(self) -> None:

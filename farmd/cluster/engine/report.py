@@ -28,7 +28,7 @@ class PeerReport:
     connections: int | None
     held_connections: int | None
     config_ids: tuple[ConfigId, ...] = ()
-    """The configurations that it could use: first what its farm.toml says now."""
+    """The configurations that the member could use. The first is that of its present farm.toml."""
     hindered: tuple[Hindrance, ...] = ()
     """By group, why it takes no new clients there; groups beyond the end are fine."""
     leased: bool = False
@@ -74,7 +74,7 @@ class EngineReport:
     missing: dict[int, int] = field(default_factory=dict)
     """Rules, by index, that nobody on this node listens for any more, and since when."""
     founded: bool = True
-    """False as long as this farm has never been, as far as this node knows: then it needs every server once."""
+    """False while this node knows of no first view of the farm. That view needs every server."""
 
 
 def encode_report(report: EngineReport) -> dict[str, Any]:

@@ -2,8 +2,9 @@
 """Keeps a new server from serving beside the farm that it belongs to.
 
 Its farm.toml may lack members, as when a template names only the hosts that it was run for. Then it would know of no
-other node, be a majority of its own, and answer every client a second time. But the others name it, so their heartbeats
-come here. A server that has never served together with others waits for them for a moment.
+other node, be a majority of its own, and answer every client a second time. But the other nodes' farm.toml names it, so
+their heartbeats come here. A server that has never served together with others first listens for such heartbeats for a
+moment.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport)
                     if opened.reply is not None:
                         transport.reply(own, source, opened.reply)
                 elif opened.sender in named:
-                    return  # Then it is their farm.
+                    return  # A member that our farm.toml names: we join its farm.
                 elif isinstance(opened.message, Heartbeat) and opened.message.leased:
                     cause = f"it does not name member {opened.sender} ({source[0]}), which serves in this farm"
                     raise Refused(str(config.path), cause, "Give this server the farm.toml of the others")

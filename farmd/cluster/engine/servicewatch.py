@@ -2,12 +2,12 @@
 """Can clients reach this node? Asked because peers may still hear it by another heartbeat network.
 
 Three signs say no: the daemon says that this host lacks what clients need; a service interface has no carrier, so that
-those who come by it get nothing; or nobody is heard on the service network (a member's first address) while another
-network carries heartbeats as ever. A node that says no hands its buckets over at once: quicker than being found dead,
-and better than serving nobody. If all nodes say no, all serve whom they can.
+its clients get nothing; or nobody is heard on the service network (a member's first address) while another network
+carries heartbeats as ever. A node that says no hands its buckets over at once: quicker than being found dead, and
+better than serving nobody. If all nodes say no, each keeps its buckets and serves the clients that reach it.
 
-The last sign needs two other members. Of two servers that hear each other by the second network only, both would say
-no, and the one whose cable is well would be given up with the other.
+The last sign counts only with two other members. In a farm of two, both servers would say no when they hear each other
+by the second network only. The server whose cable is good would be given up with the other.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class ServiceWatch:
         self._heard_ns = {0: now_ns}
         """By the place of the heartbeat network; the service network is the first."""
         self._silence_ns = config.timing.lease_ns * 3 // 4
-        """By then broadcast frames have come, if somebody only takes what is sent to this server."""
+        """If another host only steals this server's frames, the peers' broadcast frames have come by then."""
         self._late_ns = config.timing.heartbeat_ns // 2
         self._lively_ns = 2 * config.timing.heartbeat_ns
         self._ask = ask
@@ -48,7 +48,7 @@ class ServiceWatch:
         """The daemon misses no VIP, no interface and no filter that it cannot bring back."""
 
     def heard(self, now_ns: int, network: int) -> None:
-        """A peer's datagram came by this network; also a copy, which is not worth decrypting: no safety rests on it."""
+        """A peer's datagram came by this network. A copy counts, too, though undecrypted: no safety rests on this."""
         self._heard_ns[network] = now_ns
 
     def usable(self, now_ns: int) -> bool:
@@ -68,7 +68,7 @@ class ServiceWatch:
         return bool(self.names) and any(at_ns - service_ns > self._late_ns for at_ns in others_ns)
 
     def _silent(self, now_ns: int) -> bool:
-        if len(self._view().members - {self._me}) < 2:  # One that is off tells nothing.
+        if len(self._view().members - {self._me}) < 2:  # Only members count: a server that is off tells nothing.
             return False
         service_ns, *others_ns = (at_ns for _, at_ns in sorted(self._heard_ns.items()))
         return now_ns - service_ns > self._silence_ns and any(now_ns - at <= self._lively_ns for at in others_ns)

@@ -18,7 +18,7 @@ _NETWORK_HEADER = 0x100000000 - 0x100000
 """SKF_NET_OFF: offsets from here count from the beginning of the IP header."""
 _SOURCE_AT = {4: 12, 6: 8}
 _NUMBER_AT = 8 + 24
-"""Behind the UDP header, in `farmd.cluster.engine.wire.HEADER`: the lower half."""
+"""Where the lower half of the sequence number is: behind the UDP header, in `farmd.cluster.engine.wire.HEADER`."""
 
 
 def accept_only(own: socket.socket, sources: Iterable[str]) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Another engine takes this one's place, as the filter's maps have another layout after an upgrade.
+"""Replaces this engine by another one, when an upgrade has changed the layout of the filter's maps.
 
 The heir starts beside its ancestor and loads everything. When it is ready it gets all that it must know
 (`farmd.cluster.protocol.handover`), and its ancestor dies in the same moment. So the node is silent for some
@@ -23,9 +23,9 @@ from farmd.base.servicemanager import tell_systemd
 from farmd.cluster.protocol.handover import Handover
 
 OPTION = "--heir"
-"""With it an engine is started as an heir. Behind it comes the number of the socket to its ancestor."""
+"""This option starts an engine as an heir. Its value is the descriptor of the socket to the ancestor."""
 LOAD_S = 60.0
-"""Its ancestor serves meanwhile: no hurry on a busy machine."""
+"""How long an heir may take to load. Its ancestor serves meanwhile, so there is no hurry on a busy machine."""
 _AGAIN_S = 0.05
 _FAILED = "the membership engine", "another one could not take its place, so it serves on", "See its log"
 
@@ -33,8 +33,8 @@ _FAILED = "the membership engine", "another one could not take its place, so it 
 async def hand_over(bequeath: Callable[[], Handover | None], path: str) -> Message:
     """Start the heir, and end this process when it is ready. Raises FarmError if nothing comes of it.
 
-    `bequeath`: gives this engine's last word and closes its sockets; None: not now. `path`: where the heir finds its
-    modules (PYTHONPATH).
+    `bequeath`: halts this engine, returns its handover and closes its sockets; None: not now. `path`: where the heir
+    finds its modules (PYTHONPATH).
     """
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
@@ -69,7 +69,7 @@ def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
     except OSError as error:
         raise FarmError(*_FAILED) from error
     with suppress(OSError):
-        # It shall load also where all processors are busy, but not in the way of this engine.
+        # The heir must load even if all processors are busy, but must not delay this engine.
         os.sched_setscheduler(heir.pid, os.SCHED_OTHER, os.sched_param(0))
         os.setpriority(os.PRIO_PROCESS, heir.pid, -20)
     return heir
@@ -78,7 +78,7 @@ def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
 def claim(number: int) -> Handover:
     """The heir's side: say that we are ready, and wait until our ancestor is dead.
 
-    Raises OSError or ValueError if it does not tell what we must know.
+    Raises OSError or ValueError if the ancestor sends no complete handover.
     """
     with socket.socket(fileno=number) as ancestor:
         ancestor.send(b"\1")

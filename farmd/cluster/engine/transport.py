@@ -114,7 +114,7 @@ class Transport:
         return frozenset(self._routes)
 
     def admit(self, numbers: AbstractSet[int] | None = None) -> None:
-        """Receive only datagrams with these sequence numbers until called again; None: from those whom we send to."""
+        """Receive only datagrams with these sequence numbers until called again; None: all from peers' addresses."""
         ways = [(node, own, address[0]) for node, routes in self._routes.items() for own, address in routes]
         self._nodes_at = {at: frozenset(node for node, _, other in ways if other == at) for _, _, at in ways}
         for own in self.sockets:
@@ -139,7 +139,8 @@ class Transport:
     def send(self, datagram: bytes, to: NodeId | None, astray: frozenset[NodeId] | None = None) -> None:
         """Send to one peer, or to all (None), over every network. A network that is down is the protocol's business.
 
-        `astray` get it in broadcast frames as well, and also what is sent later, until other ones are named.
+        The peers in `astray` get it in broadcast frames as well. That also holds for later datagrams, until a call
+        names another set.
         """
         self._astray = self._astray if astray is None else astray
         self.thefts.note(boot_ns(), self._astray)

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an engine does whose daemon is gone for good, or hangs: others take its new clients, if they are better off.
+"""What an engine does when its daemon is gone for good, or hangs: nodes that are better off take its new clients.
 
-Its connections get a minute to end. Then it leaves the farm, which would else wait for this server with each change of
-the configuration. But it stays, and votes, as long as the others that have a daemon are no majority: two servers whose
-daemons do not start would take a third one along, on which all is well. It stays also if it has a database's clients:
-only a daemon can hand the data over. If a daemon comes back the node serves on as if nothing had been.
+Its connections get a minute to end. Then the node leaves the farm, because otherwise each change of the configuration
+would wait for it. But the node stays, and votes, while the nodes that have a daemon are no majority. Otherwise two
+servers whose daemons do not start would leave, and a healthy third server would lose its majority. The node also stays
+if it has a database's clients: only a daemon can hand the data over. If a daemon comes back, the node serves on as
+before.
 
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
 """
@@ -59,7 +60,7 @@ class Unattended:
         self._leave = leave
         self._tell = tell
         self._given_away = False
-        """All groups; not while a daemon is there."""
+        """Whether all groups are given away; never while a daemon is there."""
         self._deputy = Deputy(watch_nat)
         self._silence: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
@@ -96,8 +97,8 @@ class Unattended:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
 
     def hear(self, what: str) -> None:
-        """A daemon asks something: it is there. But one after the other may begin (`withdraw`) and then fail, as this
-        host or farm.toml is not right."""
+        """A daemon asks something, so it is there. `withdraw` does not count: daemon after daemon may send it at its
+        start and then fail, because this host or farm.toml is not right."""
         if what == "withdraw":
             return
         self.watch()
@@ -119,7 +120,7 @@ def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -
 
 
 def is_spared(status: NodeStatus) -> bool:
-    """Whether nodes that have a daemon are a majority. This one says of itself that it has none."""
+    """Whether the nodes that have a daemon are a majority. This node reports UNATTENDED, so it does not count."""
     well = {
         peer.node for peer in status.peers if peer.state not in _SILENT and Hindrance.UNATTENDED not in peer.hindered
     }

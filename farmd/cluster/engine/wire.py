@@ -15,8 +15,8 @@ members' datagrams by the numbers that come next, also if the attacker sees each
 after it has answered a challenge: we send it a fresh nonce, and it sends the nonce back. That costs one round trip at a
 start and stops the replay of whole old sessions. Whoever holds a key of the ring can speak for any node.
 
-A server that is restored from a snapshot with its memory goes on where it was, and its numbers are old. Whoever hears
-that says so, once a second; the restored engine ends, and the next one is a new incarnation.
+A server that is restored from a snapshot with its memory repeats old sequence numbers. A peer that notices this tells
+it so, once a second. The restored engine ends, and the next one is a new incarnation.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ CHALLENGE_LIFE_NS = 2_000_000_000
 _CHALLENGE = struct.Struct(">HQQ")
 _MOST_CIPHERS = 512
 _MOST_CHALLENGES = 64
-"""Of one node at a time: somebody who recorded its earlier incarnations may replay them all."""
+"""For one node at a time: an attacker who recorded its earlier incarnations may replay them all."""
 _MOST_COPIES = 8
 """A datagram comes once by each network. A new incarnation is challenged on every one of them."""
 _STEP_BYTES = 3
 _LATE = 64 << 8 * _STEP_BYTES - 1
-"""A datagram this far behind is not late, nor a copy from a second network."""
+"""A datagram that is this far behind is neither merely late nor a copy from a second network."""
 _TELL_NS = 1_000_000_000
 _AHEAD, _AHEAD_OF_ALL = 32, 256
-"""So many numbers are expected of one incarnation, since others get datagrams, too, and some are lost; and of all
-members. As many are expected of all that were challenged.
+"""How many next sequence numbers are expected of one incarnation, and of all members together. Several are needed,
+because some datagrams go to other nodes or get lost. The same limits apply to challenged incarnations.
 """
 
 
@@ -68,7 +68,7 @@ class Frame(IntEnum):
     """For (node, boot id): prove that you are alive by returning this nonce."""
     ANSWER = 3
     PAST = 4
-    """For (node, boot id): you have sent this many datagrams, so if you know of fewer you are a copy of yourself."""
+    """For (node, boot id): you have reached this sequence number. If yours is lower, you were restored."""
 
 
 class DropReason(StrEnum):
@@ -92,7 +92,7 @@ class DropReason(StrEnum):
     MISNUMBERED = "misnumbered"
     """Authentic, but the number in it belongs to a member with another address."""
     OVERTAKEN = "overtaken"
-    """A peer says that this very incarnation has already sent more than it has: this server went back in time."""
+    """A peer has seen a higher sequence number of this incarnation than it has sent: this server went back in time."""
     MALFORMED = "malformed"
     """Authentic, but no message of ours: a peer with another version?"""
 
@@ -192,7 +192,7 @@ class Channel:
         self._members = members - {self._me}
 
     def expected(self) -> set[int]:
-        """The sequence numbers that may come next from whoever has proved that he knows a key."""
+        """The sequence numbers that may come next from senders that have proved that they know a key."""
         members = {(node, session.boot) for node, session in self._sessions.items()}
         new = {(node, boot) for node, challenges in self._challenges.items() for boot in challenges} - members
         return self._next_of(members) | self._next_of(new)
@@ -307,7 +307,7 @@ class Channel:
         return Dropped(DropReason.ANSWER)
 
     def _tell_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> bytes | None:
-        """Tell a sender that is far behind itself. Seldom, as anybody can send us old datagrams."""
+        """Tell a sender that its numbers are far behind. Only once a second, as anybody can send us old datagrams."""
         _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
         if session.seq - seq < _LATE or now_ns < session.told_ns + _TELL_NS:
             return None
@@ -317,7 +317,7 @@ class Channel:
         return self._seal(Frame.PAST, _CHALLENGE.pack(sender, session.boot, session.seq))
 
     def _is_past(self, body: bytes) -> bool:
-        """Whether this incarnation has sent more than it knows of. A replay of this message tells fewer."""
+        """Whether a peer has seen a higher number of ours than we have sent. A replayed PAST never names one."""
         if len(body) != _CHALLENGE.size:
             return False
         node, boot, seq = _CHALLENGE.unpack(body)
