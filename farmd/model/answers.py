@@ -20,7 +20,7 @@ class ErrorData(TypedDict):
     cause: str
     next_step: str
     accept: NotRequired[str]
-    """With this word as `accept` the order is carried out all the same, and loses what `cause` says."""
+    """If the order is repeated with this word as `accept`, it is carried out, and what `cause` names is lost."""
 
 
 class ViewData(TypedDict):
@@ -97,9 +97,9 @@ class ProblemData(TypedDict):
     text: str
     next_step: str
     module: NotRequired[str]
-    """The module that it speaks of; or the mirror, or the group of rules, without one."""
+    """The module that the problem is about; without a module, the mirror or the group of rules."""
     node: NotRequired[str]
-    """The member that it speaks of, if that is not the answering one."""
+    """The member that the problem is about, if that is not the answering node."""
     order: NotRequired[str]
     """The order that helps: `resume` or `start` a module, `ready` or `alone` for a node, `confirm`, `third-vote`.
     `look`: `next_step` only shows more of `module`."""
@@ -144,7 +144,7 @@ class TrialData(TypedDict):
     text: str
     """What came of it, as a sentence that begins with the module's name."""
     running: bool
-    """Another one goes on now."""
+    """Another trial is running now."""
 
 
 class ModuleData(TypedDict):
@@ -169,7 +169,7 @@ class ModuleData(TypedDict):
     fails: NotRequired[bool]
     """Its application does not start, and is tried again and again: `waits_for` says why."""
     restarts: int
-    """Because of failures, within the interval in which they are counted."""
+    """Restarts after failures, within the interval in which they are counted."""
     services: list[str]
     vips: list[str]
     checks: list[CheckData]
@@ -179,7 +179,7 @@ class ModuleData(TypedDict):
     trial: NotRequired[TrialData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]
-    """Of one module of mode mirror: a digest of each file that has to be the same on its other node."""
+    """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""
     at_boot: NotRequired[str]
     """Whether it starts with this server: on, off, or auto, as it was before."""
 
@@ -219,7 +219,7 @@ class ServiceData(TypedDict):
     served: bool
     why: str
     node: NotRequired[str]
-    """Where it is so, if that may be another node."""
+    """The node that this is about, if it may be another than the answering node."""
 
 
 class OutputData(TypedDict):
@@ -238,7 +238,7 @@ class CatalogueData(TypedDict):
     modules: dict[str, str]
     modes: NotRequired[dict[str, str]]
     here: NotRequired[dict[str, str]]
-    """The systemd unit of each that runs on the answering node and belongs to no module yet."""
+    """The systemd unit of each such application that runs on the answering node and belongs to no module yet."""
 
 
 class PlanData(TypedDict):
@@ -264,7 +264,7 @@ class DirectoriesData(TypedDict):
 
     bytes: int
     origin: NotRequired[int]
-    """The same in copies of the same data."""
+    """A number that is the same in all copies of the same data."""
     is_used: NotRequired[bool]
     """A program works there."""
 
@@ -291,7 +291,7 @@ class TimedSwapData(TypedDict):
 
 
 class ThirdVoteData(TypedDict):
-    """The store that decides between two servers, and whether it answers the one that says so."""
+    """The store that decides between two servers, and whether the answering node reaches it."""
 
     store: str
     answers: bool
@@ -343,16 +343,16 @@ class FarmStatus(TypedDict):
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
     ports: NotRequired[list[ServiceData]]
-    """Of this node and of the next one: a firewall keeps other servers from them, and so perhaps clients."""
+    """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""
     modules: NotRequired[list[ModuleData]]
     """On the answering node."""
     config_hash: NotRequired[str]
-    """Of everything in farm.toml that all nodes must agree on: two hashes in a farm mean two farm.toml."""
+    """A hash of all that nodes must agree on in farm.toml. Nodes with different hashes have different files."""
     mirrors: NotRequired[list[MirrorData]]
     third_vote: NotRequired[list[ThirdVoteData]]
-    """One, if there is a store."""
+    """One entry if there is a store."""
     machine: NotRequired[list[MachineData]]
-    """One."""
+    """One entry."""
     planned: NotRequired[list[PlannedData]]
     drills: NotRequired[list[DrillData]]
     stories: NotRequired[list[StoryData]]

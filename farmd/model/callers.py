@@ -17,7 +17,7 @@ class AccessRole(StrEnum):
     CONTROL = "control"
     """Drain, weigh, start, stop and move what is there."""
     ADMIN = "admin"
-    """Change what is there, and who may."""
+    """Change the configuration and the accounts."""
 
     def may(self, least: AccessRole) -> bool:
         """Whether this role includes `least`."""

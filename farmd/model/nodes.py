@@ -44,7 +44,7 @@ class MemberState(StrEnum):
     FAILED = "failed"
     """Was in the view and went silent."""
     UNHEARD = "unheard"
-    """Silent here, but the other nodes keep it in the view: only the way from it to this node is cut."""
+    """This node does not hear it, but the other nodes keep it in the view: only the path to this node is cut."""
     UNSEEN = "unseen"
     """Configured, never heard since this daemon started."""
 

@@ -3,8 +3,8 @@
 
 Source: Aumasson and Bernstein, "SipHash: a fast short-input PRF" (2012), with one compression and three finalisation
 rounds. IPv6 addresses are shortened first, by a universal hash under factors that come of the same key. A PRF of a
-universal hash is a PRF, but for addresses that meet in the shorter form: among q of them some do with a probability
-below q^2 / 2^33, and what it costs is that they share a bucket.
+universal hash is a PRF, except for addresses with the same shortened form. Among q addresses such a collision has a
+probability below q^2 / 2^33, and only makes these addresses share a bucket.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The view: the one thing that the nodes of a farm agree on, and the roll of those who must agree to it."""
+"""The view: the one thing that the nodes of a farm agree on. The roll: the voters that must agree to a view."""
 
 from __future__ import annotations
 
@@ -38,19 +38,19 @@ class Roll:
     """Who must agree to a view, and what a voter keeps on its disk about that.
 
     A roll has one list of voters, and more while a change is under way; a quorum is a majority of *each*. A node adopts
-    a view with another roll only when that is on the node's disk, and it writes a roll only over one that the new one
-    *covers*:
+    a view with another roll only when that roll is on the node's disk. It replaces the roll on its disk only by a roll
+    that *covers* it:
 
     1. *Add.* A new list goes behind the others. They stay, so the new roll covers the old one.
-    2. *End.* When a lease was granted under a roll, the next may have its last list alone. It names that roll as
-       `settled`, and so covers all that is not newer.
+    2. *End.* When a lease was granted under a roll, the next roll may keep only its last list. The next roll names that
+       roll as `settled`, and so covers every roll that is not newer than that.
     3. *Found.* The first roll asks for everybody. Once a lease was granted under it, everybody has it on disk, and a
-       majority of all is enough: who gives up a server of a farm that has just begun needs no word from it.
+       majority of all is enough: a farm that has just begun can give up a server without that server's consent.
 
     **Why a farm stays one.** Say a lease was granted under a roll R. A majority of each of its lists has adopted a view
-    with R, and has R on disk, for good or until something that covers R. Whoever gathers a quorum for another roll Q
-    that shares a list with R meets one of them, who refuses unless Q covers R: so Q has R's last list too, or was made
-    from what came of R. Either way R's heirs and Q share a list, and two majorities of one list meet.
+    with R, and has R on disk, until a roll that covers R replaces it. A proposer that gathers a quorum for another roll
+    Q that shares a list with R meets one of these voters, which refuses unless Q covers R. So Q has R's last list too,
+    or was made from an heir of R. Either way R's heirs and Q share a list, and two majorities of one list meet.
     """
 
     since: Ballot
@@ -73,7 +73,7 @@ class Roll:
         return all(2 * len(voters - {node}) <= len(voters) for voters in self.lists)
 
     def reached(self, values: Mapping[NodeId, int]) -> int:
-        """The highest value that a quorum reaches; `values` has one for a quorum at least."""
+        """The highest value that a whole quorum reaches. `values` must have entries for a quorum at least."""
         tops = []
         for voters in self.lists:
             ranked = sorted((values[node] for node in voters if node in values), reverse=True)
@@ -89,7 +89,7 @@ class Roll:
         return self == old or set(old.lists) <= set(self.lists)
 
     def founded(self) -> Roll:
-        """That of a farm which has begun, made from its `first_roll`: one list of all."""
+        """The roll of a farm that has begun, made from its `first_roll`: one list of all members."""
         return Roll(NO_BALLOT, (self.voters,))
 
     def adding(self, ballot: Ballot, *more: Voters) -> Roll:
@@ -98,7 +98,7 @@ class Roll:
         return Roll(ballot, (*kept, *dict.fromkeys(more)), self.settled)
 
     def covering(self, ballot: Ballot, others: Iterable[Roll], target: Voters) -> Roll:
-        """With the lists of `others` too, so that disks with one of these can take it.
+        """With the lists of `others` too, so that it covers each of these rolls.
 
         The last list is `target` if any of them has that, else the same as before.
         """
@@ -111,11 +111,11 @@ class Roll:
 
 
 ABOVE_ALL = 1_000_000
-"""So far above what a lost majority may have made since is what a node orders that goes on without it."""
+"""A node that goes on without a lost majority raises its counters by this, above any that the majority has used."""
 
 
 def roll_of_one(node: NodeId, latest: Ballot) -> Roll:
-    """`node` decides alone, though no majority has said so: people did. It covers all rolls of the farm that was.
+    """The roll by which `node` decides alone, on a person's order. It covers all earlier rolls of the farm.
 
     `latest`: the highest ballot that `node` knows.
     """
@@ -128,9 +128,9 @@ NO_ROLL = Roll(NO_BALLOT, (frozenset(),))
 
 
 def first_roll(everyone: frozenset[NodeId]) -> Roll:
-    """That of a farm that never was: everybody must agree once, also those who will not vote.
+    """The roll of a new farm: every member must agree once, also members that will not vote.
 
-    A server with an empty disk cannot know whether the others have long been a farm without it; they do.
+    A server with an empty disk cannot know whether the others have long been a farm without it. Only they know.
     """
     return Roll(NO_BALLOT, tuple(frozenset({node}) for node in sorted(everyone)))
 
@@ -194,9 +194,9 @@ def weights_table(weights: Mapping[NodeId, int]) -> bytes:
 def _idle(
     members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, hindered: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """Who shall own nothing in a group. If all others are away or hindered, the drained nodes serve.
+    """The nodes that shall own nothing in a group. Drained nodes serve if all others are away or hindered.
 
-    Where one node has all clients a drain takes none away: whoever runs the application there gives it to another node.
+    If only one node has a weight, a drain takes no clients away: the application itself must move to another node.
     """
     owners = {NodeId(node) for node, weight in enumerate(table) if weight}
     others = owners - drained

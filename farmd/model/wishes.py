@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ReadyWishes:
-    """Empty: as found."""
+    """What the person has chosen. An empty field means: use what is found on the server."""
 
     vip: str = ""
     service: str = ""
