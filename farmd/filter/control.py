@@ -52,7 +52,7 @@ class Filter:
         self.generations = Generations(*(loaded.maps[f"farm_{name}"] for name in ("active", "tables", "guard")))
         self._cpus = int(lib.libbpf_num_possible_cpus())
         self.fresh_maps = fresh_maps
-        """Planes, lease and counters began anew with this start: an engine that runs has to open them again."""
+        """Planes, lease and counters began anew with this start: a running engine has to open the new maps."""
         self.attachments: tuple[Attachment, ...] = ()
 
     @classmethod
@@ -99,7 +99,7 @@ class Filter:
         return made
 
     def configure(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
-        """Let the filter use `config` now. No engine may serve by another one."""
+        """Let the filter use `config` now. Only call it while no engine serves by another configuration."""
         self.stage(config, hash_key, interfaces)
         self.generations.publish(config_id(config, hash_key))
 
@@ -110,9 +110,9 @@ class Filter:
         interfaces: Sequence[InterfaceFacts],
         retired: Sequence[Address] = (),
     ) -> None:
-        """Write the tables of a configuration beside those that count now; `generations.publish` puts them in force.
+        """Write the tables of a configuration beside the active ones; `generations.publish` puts them in force.
 
-        No engine may be about to do that with what was staged before. For `retired` see `tables.encode`.
+        Only call it while no engine can publish the tables that were staged before. For `retired` see `tables.encode`.
         """
         self.generations.stage(tables.encode(config, hash_key, choose(config, interfaces), retired))
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
@@ -151,7 +151,7 @@ class Filter:
         return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
 
     def take_connections(self, rules: RuleBook) -> list[ClientConnection]:
-        """Those that other nodes had with services of these rules, of fenced groups; they are forgotten here."""
+        """The connections that other nodes had with these rules of fenced groups. The filter forgets them."""
         return fence.take_connections(self._loaded.maps["farm_connections"], rules)
 
     def fence_applications(self, cgroups: Collection[int]) -> None:
@@ -235,7 +235,7 @@ def _pin_path(pin_dir: Path, name: str) -> Path:
 
 
 def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
-    """Those of the last run, if they were loaded from the same file with the maps that are pinned; else none.
+    """The last run's programs, if they were loaded from the same file and with the pinned maps; else none.
 
     To have the kernel verify them again takes most of a second on a busy server, at each reload.
     """

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
 
-Also on nodes that have no such group now: the program then lets everything pass after two loads.
+The fence is attached also on nodes that have no such group now. It then lets everything pass after two loads.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _OPEN = 44
 
 
 def put(program: Program, ifindex: int) -> None:
-    """Let `program` say what leaves an interface, instead of an earlier one. Raises KernelError."""
+    """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError."""
     lib.farm_log_start()
     if (error := lib.farm_fence_attach(program.fd, ifindex)) < 0:
         raise kernel_error(f"interface {ifindex}", error, "what leaves it cannot be guarded")
@@ -35,7 +35,7 @@ def take_away(ifindex: int) -> None:
 
 
 def name_applications(table: Map, cgroups: Collection[int]) -> None:
-    """Without a lease nothing leaves from these control groups, by id, nor from those below them. Replaces the last."""
+    """Set the control groups, by id, from which (and from below which) nothing leaves without a lease."""
     room = int(lib.FARM_FENCED_CGROUPS)
     ids = sorted(cgroups)[:room]
     with table.memory() as memory:
@@ -43,7 +43,7 @@ def name_applications(table: Map, cgroups: Collection[int]) -> None:
 
 
 def take_connections(table: Map, rules: RuleBook) -> list[ClientConnection]:
-    """The open ones with services of these rules; the table forgets them."""
+    """The open connections with services of these rules; the table forgets them."""
     found = []
     with table.memory() as memory:
         for at in range(0, len(memory) - _SLOT.size + 1, _SLOT.size):

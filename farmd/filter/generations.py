@@ -52,14 +52,15 @@ class Generations:
         self._tables[other * _BYTES : (other + 1) * _BYTES] = table
 
     def update_interfaces(self, table: bytes) -> None:
-        """Write into both sets where this host's interfaces are: a new one is attached only afterwards."""
+        """Write this host's interfaces into both sets of tables. Attach a new interface only after that."""
         for start in (0, _BYTES):
             self._tables[start + _PLACES_AT : start + _PLACES_END] = table[_PLACES_AT:_PLACES_END]
 
     def publish(self, config_id: ConfigId, listened: Collection[int] = ()) -> None:
         """Let the filter use the tables of `config_id`, for every packet at once. Raises KernelError if it has none.
 
-        `listened`: for these of its rules somebody has listened here, as far as is known (`set_listened`).
+        `listened`: the indices of its rules for which an application has listened here (`set_listened`). If both
+        generations have `config_id`, the inactive one is the newer.
 
         If both generations have `config_id`, the one that was written last is the other one.
         """
@@ -74,7 +75,7 @@ class Generations:
             raise KernelError("the filter", f"it has no tables of configuration {config_id:016x}", "Restart farmd")
 
     def set_listened(self, rule: int, listened: bool) -> None:
-        """Whether somebody has listened here for the rule with this index: only then is an application missed."""
+        """Note whether an application has listened here for this rule: only then can the filter miss it."""
         self._guard[_LISTENED + rule] = listened
 
     def has(self, config_id: ConfigId) -> bool:

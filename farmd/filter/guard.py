@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Controls what the filter does with new clients of an application that is gone (the engine does)."""
+"""Lets the engine control what the filter does with new clients of an application that is gone."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ class KernelGuard:
             raise kernel_error("alarm ring", ffi.errno, "cannot be opened")
 
     def watch(self, rules: Collection[int], tell: Collection[int], hold: Collection[int]) -> None:
-        """Look for a listener at each new client of `rules`. If one was there and is gone: tell the engine once, and
-        drop the client instead of refusing it."""
+        """Look for a listener at each new client of `rules`. If the listener is gone, the filter tells the engine once
+        (rules in `tell`), and drops the client instead of refusing it (rules in `hold`)."""
         bits = bytearray(_RULES)
         for rule in rules:
             bits[rule] = _WATCH | _TELL * (rule in tell) | _HOLD * (rule in hold)

@@ -57,7 +57,7 @@ class Descriptor:
         return cls(fd)
 
     def pin(self, path: Path) -> None:
-        """Make `path` refer to this, at once instead of whatever it referred to. `path` is on a bpffs."""
+        """Pin this object at `path` on a bpffs, atomically replacing what was pinned there."""
         new = path.with_name(f"{path.name}-new")
         new.unlink(missing_ok=True)
         lib.farm_log_start()

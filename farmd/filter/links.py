@@ -58,7 +58,7 @@ def attach(
     """Put `program` on an interface: through its pinned link if there is one, else through a new one.
 
     `directed`: it sends frames on (delivery `directed`), which is one more thing that a driver must be able to do.
-    `waits`: a link that there is keeps its program for now.
+    `waits`: an existing link keeps its program for now.
     """
     unfit = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}.get(facts.kind, "")
     if wanted is AttachMode.NATIVE and facts.kind == "bond":  # All clients would be dropped.

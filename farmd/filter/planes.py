@@ -36,7 +36,7 @@ class KernelPlanes:
         _put(self._words + _place(group).start // 8, planes, self._sends_on)
 
     def send_on(self) -> None:
-        """From now on, what reached this node alone and is another's is sent on to that node."""
+        """From now on, a packet that reached only this node is sent on to the owner of its bucket."""
         self._sends_on = True
         for group in range(int(lib.FARM_GROUPS)):
             self.write(group, self.read(group))

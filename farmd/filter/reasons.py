@@ -13,7 +13,7 @@ class Verdict(StrEnum):
     """On to this node's stack."""
     DROP = "drop"
     TX = "tx"
-    """Out by the interface that it came in by: back as an answer, or on to the node whose it is."""
+    """Out by the interface that it came in by: back as an answer, or on to the node that should have it."""
     ABORTED = "aborted"
     """The program failed; never seen unless it is broken."""
 
@@ -32,7 +32,7 @@ class Reason(StrEnum):
     ACCEPT_COOKIE = "accept-cookie"
     """A bucket in transition: the ACK returns a SYN cookie of ours."""
     ACCEPT_CLAIM = "accept-claim"
-    """Somebody else announces a VIP as its own by ARP: an address conflict. farmd says who it is."""
+    """Another host claims a VIP by ARP: an address conflict. farmd reports which host."""
     ARP_ANSWERED = "arp-answered"
     ND_ANSWERED = "nd-answered"
     SENT_TO_OWNER = "sent-to-owner"
@@ -69,7 +69,7 @@ class Reason(StrEnum):
     DROP_MAC_UNKNOWN = "drop-mac-unknown"
     """Directed: the node that it belongs to has not told its MAC address yet."""
     DROP_NO_LISTENER = "drop-no-listener"
-    """A new client in a bucket of ours, but nobody listens any more: another node takes it over and answers."""
+    """A new client in a bucket of ours, but nothing listens any more: another node takes the bucket and answers."""
 
 
 def verdict_of(reason: Reason) -> Verdict:

@@ -23,7 +23,7 @@ class KernelRoutes:
             self._routes, self._macs = routes.memory(), macs.memory()
 
     def write(self, group: int, owners: bytes, following: bytes) -> None:
-        """Owner maps of `group` (see `farmd.model.buckets`): who takes a bucket, and whom to ask after us."""
+        """Write two maps of `group` (`farmd.model.buckets`): each bucket's owner, and the holder after this node."""
         if not 0 <= group < int(lib.FARM_GROUPS) or len(owners) != BUCKETS or len(following) != BUCKETS:
             raise ValueError(f"no routes of a group: number {group}, {len(owners)} and {len(following)} buckets")
         self._routes[group * _GROUP_BYTES : (group + 1) * _GROUP_BYTES] = owners + following

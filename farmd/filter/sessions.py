@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sessions of moved buckets that live on this node and have no socket here: over UDP, as the filter has heard them
-(`ebpf/sessions.h`), and TCP connections that NAT passes on, of which it is told."""
+"""Sessions of moved buckets that live on this node without a socket. The filter notes UDP sessions by itself
+(`ebpf/sessions.h`). It is told of TCP connections that NAT passes on."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Ends(NamedTuple):
 
 
 ANYBODY = IPv6Address(0)
-"""As a client, with port 0: NAT passes on connections of this VIP and port, so the filter notes new ones by itself."""
+"""An entry with this client and port 0 says that NAT serves a VIP and port: the filter then notes new ones itself."""
 
 
 def sessions_since(pin_dir: Path, since_ns: int) -> list[tuple[int, int]]:
@@ -55,8 +55,9 @@ def note(
 ) -> list[Ends]:
     """Tell the filter which TCP connections NAT passes on here, and which it no longer does; by group and bucket.
 
-    Returns those of `known`, the ones that were here before, that are dead: their clients have begun anew at another
-    node. A new one is alive: that node died before it answered, and this one got the SYN. Raises KernelError.
+    `known` are the connections of the last call. Returns those of them that are dead, because their clients have begun
+    anew at another node. A connection that is not in `known` is alive in any case: the other node died before it
+    answered, and this node got the SYN. Raises KernelError.
     """
     dead = []
     with open_pin(Map, pin_dir / "sessions") as pinned:

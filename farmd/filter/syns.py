@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the SYNs that the filter keeps while their buckets are other nodes', and replays them (the engine does)."""
+"""Lets the engine read and replay the SYNs that the filter keeps for buckets of other nodes."""
 
 from __future__ import annotations
 

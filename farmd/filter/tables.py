@@ -54,7 +54,7 @@ def service_of(vip: int, protocol: Protocol) -> int:
 
 
 def marker(farm: str) -> bytes:
-    """How the source addresses begin of frames that nodes of a directed farm send on: unicast, locally administered.
+    """The first bytes of the source MAC of frames that a directed farm sends on: unicast, locally administered.
 
     A sender's number and a count of hops follow: see `ebpf/forward.h`.
     """

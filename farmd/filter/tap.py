@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sees what the attached filter does with single frames, drops in a driver too: the filter itself tells.
+"""Shows what the attached filter does with single frames, even drops in a driver: the filter itself reports them.
 
 While nobody looks this costs the filter one load of a variable. A trace sets until when the filter shall tell, and
 renews that. So the filter stops by itself if the trace is killed.

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A filter that takes the place of one whose maps have another layout.
+"""A new filter that waits to replace a filter whose maps have another layout.
 
-It needs maps of its own, in which nothing is open. So the daemon pins it beside the other one, which goes on; and the
-next engine puts it in place when it has written planes and lease into it.
+The new filter needs maps of its own, in which no bucket is open yet. So the daemon pins it beside the old filter, which
+goes on. The next engine writes planes and lease into the new filter, and then puts it in place.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from farmd.filter import fence
 from farmd.filter.kernel import FilterLink, Map, Program
 
 IMAGE = "image"
-"""A link without a target, whose text tells from which file the programs beside it were loaded."""
+"""The name of a dangling symbolic link. Its text is the digest of the file from which the programs were loaded."""
 
 
 def folder(pin_dir: Path) -> Path:
-    """Where it is pinned."""
+    """Where a waiting filter is pinned."""
     return pin_dir / "next"
 
 
@@ -28,15 +28,15 @@ def newest(pin_dir: Path) -> Path:
 
 
 def number_of(pins: Path) -> int:
-    """Which maps are pinned there. Raises FileNotFoundError or KernelError."""
+    """The kernel's number of the planes map in `pins`. Raises FileNotFoundError or KernelError."""
     with Map.get(pins / "planes") as planes:
         return planes.number()
 
 
 def put_in_place(pin_dir: Path, number: int) -> None:
-    """Let it filter from now on; no frame passes unfiltered meanwhile. Nothing happens if none waits.
+    """Put the waiting filter in place; no frame passes unfiltered meanwhile. Nothing happens if none waits.
 
-    `number`: of the maps that the caller has filled. Raises KernelError, also if others wait now.
+    `number`: `number_of` the maps that the caller has filled. Raises KernelError, also if another filter waits now.
     """
     if not folder(pin_dir).is_dir():
         return
@@ -49,14 +49,14 @@ def put_in_place(pin_dir: Path, number: int) -> None:
                     link.update(program)
                     fence.put(guard, ifindex)
     (pin_dir / IMAGE).unlink(missing_ok=True)
-    # `active` says which layout the maps have: as long as that is the old one, the next farmd begins anew.
+    # Move `active` last: it names the maps' layout, so after a crash before that the next farmd makes fresh maps.
     for pin in sorted(folder(pin_dir).iterdir(), key=lambda pin: pin.name in ("active", IMAGE)):
         pin.replace(pin_dir / pin.name)
     folder(pin_dir).rmdir()
 
 
 def forget(pin_dir: Path) -> None:
-    """End one that waits. No error if there is none."""
+    """Remove a waiting filter. No error if there is none."""
     if folder(pin_dir).is_dir():
         for pin in folder(pin_dir).iterdir():
             pin.unlink()
