@@ -49,9 +49,9 @@ _AWAITED = {
     TAKEOVER: "module.state",
     **dict.fromkeys(("module.restart", "module.stopstart", "module.wait", "module.swap_requested"), "module.state"),
 }
-"""What has to follow before a story can be over, if it is about a service without a module, or about a module."""
+"""The event that must follow each of these before the story of a service or of a module can be over."""
 _IN_VAIN = (TAKEOVER, "module.refused")
-"""In a story of the first kind nothing has to follow the second."""
+"""A story that began with a takeover awaits no further event once that takeover is refused."""
 LEAVES = ("member.drained", "member.left")
 """A node gives its clients away in order."""
 _OF_VIEWS = ("view.started", "failover.done", "clients.answered", "member.failed", "share.given", "share.taken")
@@ -75,7 +75,7 @@ class Draft:
     kind: str = ""
     """The kind of event with which it began."""
     awaits: str = ""
-    """How the kind of event begins without which it is not over."""
+    """The story is not over before an event whose kind begins with this text; "" if it waits for none."""
     is_over: bool = False
     is_told: bool = False
     """Whether it was told while it still went on."""
@@ -163,11 +163,11 @@ class StoryBook:
 
 
 def _awaited(draft: Draft, moment: Moment) -> str:
-    """How the kind of event begins that has to follow this one in the draft."""
+    """The new `Draft.awaits` after this event; "" if the event asks for no other."""
     if bool(draft.module) is not moment.kind.startswith("module."):
         return ""
     if moment.kind == "module.share" and not moment.data["serves"]:
-        return draft.awaits or "module."  # After a bad look it is well again, or restarted some seconds later.
+        return draft.awaits or "module."  # After a failed check the module recovers, or is restarted soon.
     if moment.kind == "module.state" and moment.data.get("runs"):
         return "module."  # Its checks may take long until they say that it is well.
     return _AWAITED.get(moment.kind, "")

@@ -29,7 +29,7 @@ class Moment:
 
     @property
     def mirror(self) -> str:
-        """The mirror that speaks, with the name of its module."""
+        """The mirror that reports the event; it has the name of its module."""
         return str(self.data.get("mirror", ""))
 
     @property

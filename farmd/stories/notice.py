@@ -45,10 +45,10 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> None:
     message["To"] = ", ".join(notify.mail)
     message["Date"], message["Message-ID"] = formatdate(), make_msgid(domain="farmd.invalid")
     message["Auto-Submitted"] = "auto-generated"
-    more = f"The whole story: farmctl story {story['id']}\n" if story["id"] else ""  # A test is none.
+    more = f"The whole story: farmctl story {story['id']}\n" if story["id"] else ""  # A test has no story.
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
     host, port = notify.smtp
-    # Without a password as mail servers do among themselves: better with an unchecked certificate than without TLS.
+    # Without a password, act as mail servers do among themselves: an unchecked certificate is better than no TLS.
     secure = tls.public() if notify.user else tls.unchecked()
     connected: smtplib.SMTP
     if port == _TLS_FROM_THE_START:

@@ -71,7 +71,7 @@ _ORDERED = {
     "module.trial_requested": "tried on a clone of its copy",
 }
 LEFT = "gave its clients away"
-"""A story's cause says so of a node until it is back, and tells more."""
+"""The cause that a story gives for a node until that node is back and can tell more."""
 _GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
@@ -85,7 +85,7 @@ _BACK = (*_FOUND, "module.share", "share.taken")
 """After these events its node answers them again, or gets them whether it can or not."""
 _FOR_GOOD = ("module.gave_up", "module.stopped", "module.failed")
 _NEAR_MS = 2_000
-"""Between that and the first event of the module, whichever comes first."""
+"""A mirror's end is the cause if it is this close to the module's first event, before or after it."""
 
 
 def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
@@ -134,7 +134,7 @@ def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
 
 
 def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
-    """Why the module was stopped for good, or else why the trouble began. If another module caused it, also why."""
+    """Why the module was stopped for good, or else why the trouble began. Adds the cause in another module, if any."""
     first = _gravest([one for one in own if one.cause and not one.data.get("serves")])
     if first is None:
         return own[0].text if own else "something changed"
@@ -144,7 +144,7 @@ def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
 
 
 def _gravest(causes: Sequence[Moment]) -> Moment | None:
-    """The event that says most: the last failed start, else why it was restarted, else the first bad look."""
+    """The event that says most: the last failed start, else the reason for a restart, else the first failed check."""
     ends = [one for one in causes if one.kind in _FOR_GOOD]
     acts = [one for one in causes if one.kind != "module.share"]
     return next(iter([*ends[-1:], *acts, *causes]), None)
@@ -159,7 +159,7 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
             left_ms = max(one.at_ms, draft.began_ms)
         elif one.kind == "share.given":
             waited_ms = one.at_ms - left_ms
-            # If it gets them back before it is well, the others could not serve them either.
+            # If the node gets its clients back before it is well, the other nodes could not serve them either.
             ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
             is_served = ends is None or ends.kind != "share.taken"
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
@@ -193,7 +193,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         said = next((one.cause for one in own if one.cause), "its node gave it up")
         cause = _why_left(draft, moments, {*said.split(), *(one.node for one in there)}) or said
         shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
-        # Somebody served until then, whoever had been started before.
+        # A node served the module until then, so earlier starts of servers do not count.
         left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
         starts = {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
         if node in starts and cause == said:
@@ -207,7 +207,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) -> StoryText:
-    """The module's node had been down itself: when each of `starts` was switched on again. Nobody knows since when."""
+    """The module's node had been down itself, for an unknown time. `starts`: when each server was switched on again."""
     cause = f"{listed(sorted(starts))} had lost power or {'were' if len(starts) > 1 else 'was'} rebooted"
     text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}."
     if served is None:
@@ -257,7 +257,7 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
     cause = _why_lost(draft, moments)
     if not done:
-        return StoryText(cause, f"{cause}.")  # Whoever took its clients over may not have been heard.
+        return StoryText(cause, f"{cause}.")  # The node that took the clients over may not have reported yet.
     slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
@@ -282,7 +282,7 @@ def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
 def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
     """What happened to the draft's nodes, from their own events; "" if these do not say."""
     own = [one for one in moments if one.node in draft.nodes and one.at_ms >= draft.began_ms - 10_000]
-    # A server was "young" when the story seemed to begin; the story may have begun before that server did.
+    # `server.young` counts as a start of the server if it lies after the story's beginning.
     kinds = {_STARTED if one.kind == "server.young" and one.at_ms > draft.began_ms else one.kind for one in own}
     for kind, words in _CONFESSIONS.items():
         if kind in kinds:
@@ -295,11 +295,11 @@ _CONFESSIONS = {
     _STARTED: "{} lost power or was rebooted",
     "engine.hangs": "the membership engine of {} hung",
     "engine.lost": "the membership engine of {} ended",
-    "engine.stalled": "{} was frozen for a while",  # So says a new engine, too, if its start was slow.
+    "engine.stalled": "{} was frozen for a while",  # A new engine reports this, too, if its start was slow.
     "lease.lost": "{} ran on, but its network was cut",
     "engine.started": "farmd and its engine were ended on {}",
 }
-"""The first one that a node tells counts."""
+"""The first of these kinds that a node reports gives the cause."""
 
 
 # -- this node itself -------------------------------------------------------------------------------------------------
@@ -325,7 +325,7 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> StoryText:
     """An application that is no module was gone on this node."""
     missed = {str(one.data["rule"]): str(one.data.get("group")) for one in own if one.kind in _MISSED}
-    # While farmd is being restarted it hears of both at once, and late.
+    # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
     found = {one.data["rule"]: one.data.get("gone_ms", one.at_ms - draft.began_ms) for one in own if one.kind in _FOUND}
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
     moved, waited_ms = _elsewhere(draft, moments, missed.values())

@@ -18,7 +18,7 @@ _LEAD_MS = 5_000
 _SILENT = ("config.", "cluster.", "filter.", "metrics.", "request.", "story.", "user.", "voters.")
 """Kinds of events that explain no failover."""
 _NOT_YET = ("module.failed", "module.start_requested", "module.prim_requested")
-"""A module's story that begins with one of these begins before it ran."""
+"""If a module's story begins with one of these events, the module was not running yet."""
 _SERVES, _SILENCE, _DARK = ("serves", "serves"), ("gone", "silent"), ("none", "serves nobody")
 
 
@@ -33,7 +33,8 @@ def timeline(
     for moment in moments:
         if moment.kind.startswith(_SILENT):
             continue
-        is_own = has_one_owner and bool(moment.module or moment.mirror)  # What one node does the other may do next.
+        # Not merged: both nodes may do the same in turn.
+        is_own = has_one_owner and bool(moment.module or moment.mirror)
         same = None if is_own else next((who for one, who in merged[-20:] if _is_same(one, moment)), None)
         if same is None:
             merged.append((moment, [moment.node]))
@@ -62,7 +63,7 @@ def timeline(
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
     """The moment when the lost nodes were last heard, which the takeover measured. The story begins there."""
     since_ms = draft.began_ms - 1000
-    if draft.kind == TAKEOVER:  # Its node may have hesitated. It says who was gone.
+    if draft.kind == TAKEOVER:  # The takeover may have come late: its cause names the node that was lost.
         taken = (one for one in moments if (one.kind, one.module) == (TAKEOVER, draft.module))
         said = " ".join(one.cause for one in taken).split()
         failed = [one.at_ms for one in moments if one.kind == "member.failed" and one.member in said]
@@ -82,7 +83,7 @@ def _is_same(one: Moment, other: Moment) -> bool:
 
 
 def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
-    """The nodes whose state this moment changes: each with a slab of the console and a word."""
+    """The nodes whose state this moment changes: each with the state of its slab in the console, and a word."""
     if moment.kind == "node.silent":
         return dict.fromkeys(moment.data["members"], _SILENCE)
     if moment.kind == "member.failed":
@@ -107,7 +108,7 @@ def _owner_first(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str
 
 
 def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -> dict[str, tuple[str, str]]:
-    """The same for a module that runs on one node at a time."""
+    """As `_changes`, for a module that runs on one node at a time."""
     if moment.kind in ("node.silent", "member.failed"):
         return _changes(moment)
     if moment.kind == "member.joined":
@@ -126,7 +127,7 @@ def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -
 
 
 def _cell(history: Sequence[dict[str, tuple[str, str]]], row: int, column: str) -> StoryCell | None:
-    """A slab that begins in this row, with how many rows it lasts; None if one from above goes on."""
+    """The slab that begins in this row, with how many rows it lasts; None if a slab from above goes on."""
     now = history[row].get(column, ("none", ""))
     if row and history[row - 1].get(column) == now:
         return None
