@@ -10,6 +10,7 @@ from pathlib import Path
 
 from farmd.base.errors import KernelError
 from farmd.config.farmconfig import AttachMode
+from farmd.filter import fence
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
 from farmd.model.interfaces import InterfaceFacts
@@ -95,9 +96,10 @@ def _is_good(wanted: AttachMode, mode: AttachMode, unfit: str) -> bool:
 
 
 def prune(pin_dir: Path, keep: frozenset[int]) -> None:
-    """End the links of interfaces that are gone or no longer ours."""
+    """End the links of interfaces that are gone or no longer ours, and take their fences away."""
     for pin in pin_dir.glob("link-*"):
         if pin.name not in {f"link-{ifindex}" for ifindex in keep}:
+            fence.take_away(ifindex_of(pin))  # First: only the pin tells a later farmd of this interface.
             end(pin)
 
 
