@@ -68,14 +68,15 @@ class PlannedOrders(Part):
         self._tell = tell
         self._orders = self._read()
         self._changed = asyncio.Event()
+        self._writing = asyncio.Lock()
 
     async def run(self) -> None:
         """Give each order at its time, and never twice."""
         while True:
             now_s = time.time()
             for order in [one for one in self._orders if one.at_s <= now_s]:
-                await self._keep([one for one in self._orders if one != order])
-                await self._give(order, now_s)
+                if await self._keep(done=order):
+                    await self._give(order, now_s)
             self._changed.clear()
             left_s = min((one.at_s - time.time() for one in self._orders), default=_LOOK_S)
             with suppress(TimeoutError):
@@ -116,14 +117,13 @@ class PlannedOrders(Part):
         caller, now = request.state.caller, datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
         order = PlannedOrder(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
-        await self._keep([*self._orders, order])
+        await self._keep(new=order)
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
     async def _forget(self, request: Request) -> Operation:
         order = next((one for one in self._orders if one.id == request.path_params["order"]), None)
-        if order is None:
+        if order is None or not await self._keep(done=order):
             raise NotFound("this order", "it is not planned any more", "See the overview")
-        await self._keep([one for one in self._orders if one != order])
         return Operation(accepted=True, text=f"not planned any more: {order.what}")
 
     def _read(self) -> list[PlannedOrder]:
@@ -132,12 +132,16 @@ class PlannedOrders(Part):
         except (OSError, ValueError, TypeError):
             return []
 
-    async def _keep(self, orders: list[PlannedOrder]) -> None:
-        """Save `orders` to disk, then use them."""
-        text = json.dumps([asdict(one) for one in orders])
-        await asyncio.to_thread(replace_file, self._file, text.encode())
-        self._orders = orders
+    async def _keep(self, *, new: PlannedOrder | None = None, done: PlannedOrder | None = None) -> bool:
+        """Add `new` and remove `done`, first on the disk. Returns whether `done` was still planned."""
+        async with self._writing:  # Else the later of two writes would bring back what the earlier one removed.
+            was_planned = done in self._orders
+            orders = [one for one in (*self._orders, new) if one is not None and one != done]
+            text = json.dumps([asdict(one) for one in orders])
+            await asyncio.to_thread(replace_file, self._file, text.encode())
+            self._orders = orders
         self._changed.set()
+        return was_planned
 
 
 def _is_call(call: Any) -> bool:

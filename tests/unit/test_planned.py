@@ -7,6 +7,7 @@ import asyncio
 import json
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -146,3 +147,20 @@ def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: Path, b
 
     asyncio.run(story())
     assert [caller for _, _, caller in night.given] == [Caller(by, AccessRole.NOBODY)]
+
+
+def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_path: Path) -> None:
+    plan(tmp_path, 1)
+    night = Night(tmp_path)
+    later = replace(night.plans._orders[0], id="2", at_s=time.time() + 3600)
+
+    async def story() -> None:
+        running = asyncio.create_task(night.plans.run())
+        await asyncio.sleep(0)  # It has begun to write that the first order is given.
+        await night.plans._keep(new=later)
+        await asyncio.sleep(0.2)
+        running.cancel()
+
+    asyncio.run(story())
+    assert len(night.given) == 1
+    assert [one["id"] for one in json.loads((tmp_path / "planned.json").read_text())] == ["2"]
