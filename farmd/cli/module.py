@@ -122,8 +122,9 @@ def boot(
 
 @verb(any_node=True)
 def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Mode mirror: let the module's other node run it, and wait until it is well there. Give this order on the primary.
+    """Mode mirror: let the module's other node run it. Give this order on the primary.
 
+    It waits until the module is well there.
     It is refused if a service is masked or not installed there. It fails if the application does not start there.
     """
     here = session.client()

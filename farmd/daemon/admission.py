@@ -109,7 +109,7 @@ class ClusterAdmission(Part):
                 cause = f"it has farmd {body.value('version', str)}, the cluster has {__version__}"
                 raise Refused("the new server", cause, "Install the same version on it")
             config = await asyncio.to_thread(self._keeper.newest_config)
-            invited = self._read()[invitation]
+            invited = self._read()[self._invited(body.value("secret", str))]  # It may have expired meanwhile.
             replaced = config.member(invited.replaced)
             name, address = body.value("name", str), body.value("address", str)
             asked = NewMember(name, 0, address, body.value("is_witness", bool, default=False))

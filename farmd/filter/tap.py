@@ -41,7 +41,8 @@ _ANY = bytes(16)
 class WantedPackets:
     """Which frames: of clients whose address under `client_mask` is `client`, to `vip`, with one of `verdicts`.
 
-    Addresses have 16 bytes, IPv4 as ::ffff:a.b.c.d; the default is any. At most `rate` a second.
+    Addresses have 16 bytes, IPv4 as ::ffff:a.b.c.d; the default is any. At most `rate` a second, or 200
+    if that is more.
     """
 
     verdicts: frozenset[Verdict] = frozenset(Verdict)

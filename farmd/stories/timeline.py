@@ -129,7 +129,7 @@ def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -
 def _cell(history: Sequence[dict[str, tuple[str, str]]], row: int, column: str) -> StoryCell | None:
     """The slab that begins in this row, with how many rows it lasts; None if a slab from above goes on."""
     now = history[row].get(column, ("none", ""))
-    if row and history[row - 1].get(column) == now:
+    if row and history[row - 1].get(column, ("none", "")) == now:
         return None
     end = next((i for i in range(row, len(history)) if history[i].get(column, ("none", "")) != now), len(history))
     return StoryCell(state=now[0], word=now[1], rows=end - row)

@@ -92,7 +92,7 @@ def fold(view: View, asks: Iterable[Ask]) -> Wishes:
 
 
 class Inbox:
-    """Requests that this node would carry out if it proposed, in the order they came."""
+    """Requests that this node would carry out if it proposed. Those of each node stay in that node's order."""
 
     def __init__(self) -> None:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
