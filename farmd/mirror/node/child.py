@@ -53,6 +53,11 @@ class ChildProcess:
         """The child's process number."""
         return self._process.pid
 
+    @property
+    def is_gone(self) -> bool:
+        """Whether the child has ended."""
+        return self._reader.done() or self._reaped.is_set()
+
     async def do(self, verb: str, *fds: int, **order: Any) -> Message:
         """Send an order, with descriptors, and return the answer.
 
@@ -130,7 +135,11 @@ class SpareChild:
     async def take(self) -> ChildProcess:
         """Return the spare child. Start the next spare child, even if this child failed to start."""
         try:
-            return await self._next
+            child = await self._next
+            if child.is_gone:  # The kernel or a person has killed it.
+                await child.end()
+                child = await ChildProcess.start(*self._inherited)
+            return child
         finally:
             self.prepare()
 
