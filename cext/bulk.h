@@ -22,10 +22,11 @@ static inline char *bulk_room(size_t size)
 // Reads `want` bytes, or fewer at the end of the file. -1 and errno. `data` must have room for whole pages.
 static inline ssize_t read_fully(int fd, void *data, size_t want, uint64_t offset)
 {
-	// With O_DIRECT only whole blocks can be read. A read that ends inside a block has reached the end of the file.
+	// With O_DIRECT only whole blocks can be read. A read that ends inside a page has reached the end of the file.
+	// A read that ends early at a page's border may have met a bad block: the next read tells.
 	size_t have = 0, asked = (want + PAGE - 1) / PAGE * PAGE;
 
-	while (have < want && have % PAGE == 0) {
+	while (have < want && (!have || (offset + have) % PAGE == 0)) {
 		ssize_t got = pread(fd, (unsigned char *)data + have, asked - have, (off_t)(offset + have));
 
 		if (got < 0 && errno != EINTR)

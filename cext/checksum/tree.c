@@ -206,7 +206,7 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 
 	// Reads more than `size`, to notice that the file has grown.
 	if (size < IO_SIZE) {
-		ssize_t got = pread(fd, io, IO_SIZE, 0);
+		ssize_t got = read_fully(fd, io, IO_SIZE, 0);
 
 		if (got < 0)
 			return -1;
@@ -218,7 +218,7 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 		return -1;
 	}
 	for (;;) {
-		ssize_t got = pread(fd, io, IO_SIZE, (off_t)at);
+		ssize_t got = read_fully(fd, io, IO_SIZE, at);
 
 		if (got < 0) {
 			digest_end(&stream);

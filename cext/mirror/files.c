@@ -46,10 +46,9 @@ void do_read(struct worker *worker)
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
 	uint32_t size = in->size < MAX_WRITE ? in->size : MAX_WRITE;
 	int fd = inode_open(worker->fs, inode, false);
-	ssize_t got = fd;
+	// The kernel takes a short answer for the end of the file, and shrinks the file to it.
+	ssize_t got = fd < 0 ? fd : read_fully(fd, worker->room, size, in->offset);
 
-	while (fd >= 0 && (got = pread(fd, worker->room, size, (off_t)in->offset)) < 0 && errno == EINTR)
-		;
 	if (fd >= 0 && got < 0)
 		got = -errno;
 	inode_put(inode, fd);
@@ -105,14 +104,16 @@ static void send_data(struct mirror *fs, struct inode *inode, uint64_t offset, c
 // The local write failed, but the peer has the data already. Sends the peer what the local file really holds.
 static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t offset, size_t size)
 {
-	AUTO_FREE char *data = malloc(size ? size : 1);
-	ssize_t got = data ? pread(fd, data, size, (off_t)offset) : -1;
+	AUTO_FREE char *data = bulk_room(size ? size : 1);
+	ssize_t got = data ? read_fully(fd, data, size, offset) : -1;
+	// If the disk cannot read the range either, the peer has the only contents. It must stay, to take over.
+	bool is_known = got >= 0 || (data && event_after_io(fs, -errno) == -EIO);
 	struct stat st;
 	struct change change = {.frame = {.op = WIRE_TRUNCATE}, .inode = inode};
 
 	if (got > 0)
 		send_data(fs, inode, offset, data, (size_t)got, NULL);
-	if (got >= 0 && !fstat(fd, &st)) {
+	if (is_known && !fstat(fd, &st)) {
 		change.frame.length = (uint64_t)st.st_size;
 		stream_change(fs, &change);
 	} else {

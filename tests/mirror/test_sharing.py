@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import mmap
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,7 +22,7 @@ from farmd.mirror.datapath.directories import refuse_subvolumes
 from farmd.mirror.node import directoryidentity
 from farmd.mirror.node.clone import DirectoryClone
 from farmd.mirror.node.snapshot import share_tree
-from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.power import Disk
 from tests.mirror.test_disks import write
 from tests.mirror.trees import differences
@@ -198,3 +200,49 @@ def test_an_old_snapshot_in_the_place_of_the_directory_is_not_taken_for_the_copy
     (btrfs / "old").rename(btrfs / "data")
     with pytest.raises(Refused, match="not the directory that this node's copy was in"):
         start(holds_copy=True)
+
+
+def rot(one: MirrorNode, name: str, mark: bytes) -> None:
+    """Change four bytes of a node's file on its disk, some blocks behind its beginning. Btrfs answers EIO there."""
+    disk = one.disk
+    assert disk is not None
+    run("sync", "-f", disk.point)
+    with disk.image.open("r+b") as image, mmap.mmap(image.fileno(), 0) as blocks:
+        at = blocks.find(mark)
+        blocks[at : at + 4] = b"XXXX"
+        blocks.flush()
+    for path in (one.state / "m/apart/backing" / name, one.data / name):
+        with scoped(os.open(path, os.O_RDONLY)) as fd:
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+@pytest.mark.parametrize("access", ["read", "write"])
+def test_a_bad_block_of_the_primary_is_an_error_and_the_other_node_takes_over(access: str) -> None:
+    """The kernel reads up to the bad block. FUSE would take that short answer for the end of the file."""
+    with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        data = os.urandom(1 << 20)
+        write(one.data / "table", data)
+        rot(one, "table", data[8192 + 100 : 8192 + 132])
+        with suppress(OSError), scoped(os.open(one.data / "table", os.O_RDWR)) as fd:
+            if access == "read":
+                assert os.pread(fd, len(data), 0) == data[:8192]
+                assert os.pread(fd, 4096, 8192) == b"an error"
+            else:
+                os.pwrite(fd, data[8200:8201], 8200)
+        two.wait("primary", lambda status: status["role"] == "primary")
+        assert (two.data / "table").read_bytes() == data
+
+
+def test_a_promotion_does_not_count_on_a_spare_process_that_has_died() -> None:
+    with TwoNodes("esp") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("demote")
+        agent, *children = two.pids()
+        for pid in children:
+            os.kill(pid, signal.SIGKILL)
+        until("the agent has noticed", lambda: not set(children) & set(two.pids()))
+        two.ctl("promote")
+        assert two.pids()[0] == agent

@@ -70,7 +70,12 @@ class FileSender:
 
     def _read_small(self, path: bytes) -> bytes | None:
         with beneath.opened(self._root, path, os.O_RDONLY) as fd:
-            return None if fd is None else os.pread(fd, INLINE_BYTES, 0)
+            if fd is None:
+                return None
+            data = b""  # A read ends early before a bad block. Only the next read reports the error.
+            while len(data) < INLINE_BYTES and (more := os.pread(fd, INLINE_BYTES - len(data), len(data))):
+                data += more
+            return data
 
     def send_ranges(self, path: bytes, file: int, ranges: list[Range]) -> None:
         """Send these ranges without comparing them first. Raises PeerError, OSError."""
