@@ -55,7 +55,7 @@ def _why(state: MirrorState) -> str:
     if state.phase is MirrorPhase.TARGET:
         return f"{peer} is bringing this copy up to date"
     if state.record.half_synced:
-        return f"{state.why_half_synced}; start {peer}"
+        return f"{state.why_half_synced}; {'start' if state.session is None else 'promote'} {peer}"
     if not state.record.uptodate:
         return "this copy holds nothing of the mirror yet"
     if state.session is None:
