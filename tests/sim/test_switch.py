@@ -7,9 +7,12 @@ import random
 
 import pytest
 
+from farmd.cluster.protocol.leases import Lease
+from farmd.cluster.protocol.requests import Drain, Ready, SetWeight
 from farmd.config.farmconfig import TIMINGS
 from farmd.model.nodes import NodeId
 from tests.sim.calm import formed, status, wait
+from tests.sim.test_reform import Watch
 from tests.sim.world import MS, SECOND, Farm, World
 
 NODES = [NodeId(number) for number in range(3)]
@@ -73,3 +76,51 @@ def test_a_link_that_flaps_keeps_no_dead_node_in_the_view() -> None:
         world.network.cut = set()
         wait(world, 2500 * MS)
     assert status(world, 0).view.members == set(NODES[:2])
+
+
+@pytest.mark.parametrize("carrier", [False, True])
+@pytest.mark.parametrize("off_ms", [350, 450, 1500])
+def test_an_order_given_while_the_switch_is_away_resets_no_connection(carrier: bool, off_ms: int) -> None:
+    for seed in range(6):
+        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+        earlier, node = rng.sample(NODES, 2)
+        world.request(earlier, Drain(earlier))
+        wait(world, 300 * MS)
+        watch = Watch.begin(world)  # Some of these connections are in held buckets when the switch fails.
+        world.request(earlier, Ready(earlier))
+        wait(world, 200 * MS + rng.randrange(100 * MS))
+        switch_off(world, rng, off_ms, {one: rng.randrange(20) for one in NODES}, carrier=carrier)
+        wait(world, off_ms * MS // 2)
+        world.request(rng.choice(NODES), Drain(node) if seed % 2 else SetWeight(node, 1, None), is_lasting=True)
+        before = status(world, 0).view
+        watch.run(off_ms * MS // 2 + SECOND, 10 * MS)
+        watch.cut.clear()
+        watch.look(0)
+        assert (watch.cut, watch.reset) == (set(), set()), seed
+        assert status(world, 0).view.owners != before.owners, seed
+
+
+def test_a_member_that_gets_no_lease_after_an_outage_does_not_hold_orders_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = formed(Farm(3, timing=TIMINGS["default"]))
+    switch_off(world, random.Random(0), 1000, dict.fromkeys(NODES, 0), carrier=False)
+    wait(world, 700 * MS)
+    echoed, node = Lease.echoed, world.hosts[NODES[2]].node
+    assert node is not None
+    deaf = node._state.lease  # As if every echo came too late.
+    monkeypatch.setattr(Lease, "echoed", lambda lease, *echo: lease is not deaf and echoed(lease, *echo))
+    world.request(NODES[0], Drain(NODES[1]), is_lasting=True)
+    wait(world, 2 * SECOND)
+    assert status(world, 0).view.drained == {NODES[1]}
+
+
+@pytest.mark.parametrize("carrier", [False, True])
+@pytest.mark.parametrize("first_off_ms", [800, 3500])
+def test_ports_that_bounce_while_the_switch_boots_cost_no_node_its_place(carrier: bool, first_off_ms: int) -> None:
+    rng, world = random.Random(0), formed(Farm(3, timing=TIMINGS["default"]))
+    switch_off(world, rng, first_off_ms, dict.fromkeys(NODES[:2], 0), carrier=carrier)
+    wait(world, (first_off_ms + min(800, first_off_ms // 2)) * MS)
+    switch_off(world, rng, 4000, dict(zip(NODES, (0, 0, 1200), strict=True)), carrier=carrier)
+    for _ in range(70):
+        wait(world, 100 * MS)
+        assert status(world, 0).view.members == set(NODES)
+    assert world.whole()

@@ -61,7 +61,7 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
         voted, not_before_ns = _gone(state, now_ns, members - left, poll)
         gone |= voted
     stay = _fit(state, now_ns, members - gone - wishes.leaving)
-    calm = not any(_quiet(state, now_ns, node) for node in stay)
+    calm = not any(_unsettled(state, now_ns, node) for node in stay)
     forced = bool(gone) or not state.started
     if not calm and not forced:
         return replace(unchanged(state), not_before_ns=not_before_ns)
@@ -79,8 +79,8 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
 
 
 def is_calm(state: State, now_ns: int) -> bool:
-    """Every member was heard just now, and none is about to be given up."""
-    return next_suspicion_ns(state) > now_ns and not any(_quiet(state, now_ns, node) for node in state.view.members)
+    """Every member was heard just now, none waits for its lease after an outage, and none is about to be given up."""
+    return next_suspicion_ns(state) > now_ns and not any(_unsettled(state, now_ns, node) for node in state.view.members)
 
 
 def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> View:
@@ -143,7 +143,7 @@ def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[Nod
 
 
 def unchanged(state: State) -> NextView:
-    """The adopted view as it is. Changes wait while a member is quiet: the promise to it would delay every lease."""
+    """The adopted view as it is."""
     view = state.view
     wishes = Wishes(view.drained, view.weights, frozenset(), (), view.hindered)
     return NextView(view.members, wishes, NEVER_NS, view.config_id, view.lacking)
@@ -196,6 +196,21 @@ def _quiet(state: State, now_ns: int, node: NodeId) -> bool:
         return False
     heartbeat_ns = state.heartbeat_ns
     return now_ns - max(state.peers[node].mutual_ns, state.adopted_ns) > 2 * heartbeat_ns + heartbeat_ns // 2
+
+
+def _unsettled(state: State, now_ns: int, node: NodeId) -> bool:
+    """Whether a view that can wait should wait for `node`.
+
+    The promise to a quiet member would delay every lease. After an outage the leases must come back first, because a
+    node that adopts a view without its lease gives up the connections of all buckets that move (`planes_under`).
+    Renewing takes two heartbeats. A lease that has not come back after two promises holds nothing up any more.
+    """
+    if node == state.me:
+        return False
+    peer = state.peers[node]
+    is_missing = state.lost or peer.idle_ns != NEVER_NS
+    waits_ns = 2 * state.promise_ns if is_missing else 3 * state.heartbeat_ns
+    return now_ns - peer.back_ns < waits_ns or _quiet(state, now_ns, node)
 
 
 def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> tuple[frozenset[NodeId], int]:

@@ -30,7 +30,14 @@ class SwitchPatience:
     """... that say that clients cannot reach them."""
     _outage_ns: int | None = FAR_NS
     """Since when this voter hears no majority, or all members are unfit. None: no outage. FAR_NS: since its start."""
-    _granted_ns: int = NEVER_NS
+    _first_ns: int = NEVER_NS
+    """When the outage ended after which some member has not been heard yet."""
+    _begun_ns: int = NEVER_NS
+    """When that outage began."""
+    _back_ns: int = NEVER_NS
+    """When the last outage ended."""
+    _left_ns: int = 0
+    """For how long that member could still be waited for at `_back_ns`."""
 
     def note(self, state: State, now_ns: int, *, has_majority: bool) -> None:
         """Call it before each decision about the members."""
@@ -45,10 +52,15 @@ class SwitchPatience:
         self._outage_ns = None
         if since_ns is None or since_ns == FAR_NS:
             return
-        # Wait only once for each silent member. Otherwise a flapping link would keep a dead node in the view.
-        if all(state.peers[node].mutual_ns >= self._granted_ns for node in members - {state.me}):
-            self._granted_ns = now_ns
-            self.silent_ns = now_ns + max(state.promise_ns, min(now_ns - since_ns, _SWITCH_NS))
+        # Ports may bounce while a switch boots, so a later outage renews the wait for a member that is still silent.
+        # All waits for it add up to `_SWITCH_NS` at most. Otherwise a flapping link would keep a dead node in the view.
+        if all(state.peers[node].mutual_ns >= self._first_ns for node in members - {state.me}):
+            self._begun_ns, self._first_ns, self._left_ns = since_ns, now_ns, max(state.promise_ns, _SWITCH_NS)
+        else:
+            self._left_ns -= since_ns - self._back_ns
+        self._back_ns = now_ns
+        if self._left_ns > 0:
+            self.silent_ns = now_ns + min(max(state.promise_ns, now_ns - self._begun_ns), self._left_ns)
 
     def believes_unfit(self, now_ns: int) -> bool:
         """Whether members that report being unfit are left out now."""

@@ -31,6 +31,8 @@ class Peer:
     """Its newest heartbeat that said it hears this incarnation of ours: contact both ways."""
     steady_ns: int = NEVER_NS
     """Since when contact both ways has had no gap."""
+    back_ns: int = NEVER_NS
+    """When contact with this incarnation came back after a gap. Its lease, or ours, may have ended in the gap."""
     supported_seq: int = 0
     supported_ballot: Ballot = NO_BALLOT
     """The newest of its heartbeats that we stand by as a voter, and under which view (rule 2)."""
@@ -93,6 +95,7 @@ class Peer:
         """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time anew."""
         if now_ns - self.mutual_ns > gap_ns:
             self.steady_ns = now_ns
+            self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else now_ns
         self.mutual_ns = now_ns
 
     def is_astray(self, now_ns: int, gap_ns: int, since_ns: int) -> bool:
