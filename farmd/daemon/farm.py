@@ -240,6 +240,8 @@ class LocalFarm:
             self._orders.wake()
         elif event["type"] == EventType.LEASE_LOST:
             self._census.lease_lost(int(event["data"]["epoch"]))
+        elif event["type"] == EventType.LEASE_REGAINED:
+            self._census.lease_regained(int(event["data"]["epoch"]))
         self._events.append(event["type"], event["text"], event["data"])
         if event["type"] == EventType.CONFIG_IN_FORCE:
             self._in_force(ConfigId(int(event["data"]["file"], 16)))

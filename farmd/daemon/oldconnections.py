@@ -32,11 +32,16 @@ class OldConnections:
         if self._config.delivery is not Delivery.EXTERNAL:
             self._lost, self._had = (epoch, boot_ns()), None
 
+    def regained(self, epoch: int) -> None:
+        """This node has its lease back, in view `epoch`. The next `look` may come several views later."""
+        if (lost := self._lost) is not None and epoch <= lost[0] + 1:
+            self._lost = None
+
     def look(self, report: EngineReport) -> None:
         """End the old connections once `report` shows that this node was left out of a view. Raises KernelError."""
-        if self._lost is None or report.view is None:
+        if (lost := self._lost) is None or report.view is None:
             return
-        epoch, lost_ns = self._lost
+        epoch, lost_ns = lost
         is_member = self._config.me.id in report.view.members
         serves = is_member and report.started and report.deadline_ns > report.at_ns
         if self._had is None:

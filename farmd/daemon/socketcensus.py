@@ -48,6 +48,10 @@ class SocketCensus(Part):
         self._old.begin(epoch)
         self._moved.set()
 
+    def lease_regained(self, epoch: int) -> None:
+        """The lease is back."""
+        self._old.regained(epoch)
+
     async def run(self) -> None:
         """Count until cancelled."""
         while True:

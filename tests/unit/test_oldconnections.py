@@ -30,3 +30,20 @@ def test_they_end_if_there_was_a_view_without_this_node(
     old.begin(view.epoch - views_later)
     old.look(farms.report(view, deadline_ns=0))
     assert end.called == ends
+
+
+@pytest.mark.parametrize(("regained_later", "ends"), [(0, False), (1, False), (2, True)])
+def test_views_that_come_after_the_lease_is_back_end_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, regained_later: int, ends: bool
+) -> None:
+    """Two orders may follow an outage at once, and the number of a view is skipped when two voters propose."""
+    monkeypatch.setattr("farmd.host.sockets.connections", lambda _: [])
+    monkeypatch.setattr("farmd.host.conntrack.passed_on", lambda _: [])
+    monkeypatch.setattr(OldConnections, "_end", end := Mock())
+    view = farms.view()
+    old = OldConnections(farms.config(tmp_path))
+    old.begin(view.epoch - 2)
+    old.look(farms.report(replace(view, ballot=view.ballot._replace(counter=view.epoch - 2)), deadline_ns=0))
+    old.regained(view.epoch - 2 + regained_later)
+    old.look(farms.report(view))
+    assert end.called == ends
