@@ -138,7 +138,8 @@ class HostKeeper(Part):
         if self._reach is None:
             return
         mac = self._reach.look()
-        if self._reach.is_lost and (self._isolation or not await self._others_live()):
+        # Ask while the silence lasts: afterwards the gap of a switch that rebooted looks like a thief's.
+        if (self._reach.is_quiet or self._reach.is_lost) and (self._isolation or not await self._others_live()):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(_DEAF):
@@ -157,7 +158,10 @@ class HostKeeper(Part):
 
     async def _others_live(self) -> bool:
         """Whether at least two peers live. A single peer's frames may be missing just because its farmd has ended."""
-        report = await self._engine.report()
+        try:
+            report = await self._engine.report()
+        except FarmError:
+            return False
         members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
         return sum(peer.id in members and peer.state not in SILENT for peer in report.peers) > 1
 

@@ -37,6 +37,8 @@ _MISSED = 2
 """The usual address is lost if a peer is heard only at the spare address for this many rounds in a row."""
 _SILENT_S = 10.0
 """Both addresses count as lost if no peer was heard for this long. A restart of all farmds can look the same."""
+_QUIET_S = 1.5
+"""A silence of this length may become a gap, so its cause is looked for while it lasts."""
 _GAP_S, _GAPS_S, _LATELY_S = 3.0, 20.0, 60.0
 """Both also count as lost if gaps longer than `_GAP_S` add up to `_GAPS_S` within `_LATELY_S`. A host that sends from
 both addresses may pause every few seconds.
@@ -99,6 +101,10 @@ class Silence:
             self._gaps = [(at_s, long_s) for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S] + [(now_s, gap_s)]
         self._heard_s = now_s
 
+    def is_on(self, now_s: float) -> bool:
+        """Whether nobody is heard just now."""
+        return now_s - self._heard_s >= _QUIET_S
+
     def is_long(self, now_s: float) -> bool:
         """Whether the silence is so long that clients hardly get through either."""
         lately_s = sum(long_s for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S)
@@ -141,6 +147,11 @@ class Reach:
                 with suppress(OSError):  # The interface is down or full: the next round comes.
                     wire.send(self._seals.frame(to, mac))
         return self._choice.end_round(heard)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no peer's frames come just now."""
+        return self._silence.is_on(time.monotonic())
 
     @property
     def is_lost(self) -> bool:

@@ -156,3 +156,10 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
         return bool(keeper._is_deaf)
 
     assert [is_deaf_after(30, off), is_deaf_after(5, up), is_deaf_after(10, up)] == [False, False, True]
+
+    assert not is_deaf_after(2, off)
+    for _ in range(8):  # The switch reboots again and again, and the peers' frames come in between.
+        assert not is_deaf_after(3, off)
+        now_s += 1
+        keeper._reach._silence.end(now_s)
+        assert not is_deaf_after(1, up)
