@@ -163,7 +163,8 @@ __noinline int farm_is_unanswered(struct xdp_md *ctx, const struct packet *p, __
 	wants = tcp && (tcp_flags(tcp) & TCP_FIN || has_payload(p, tcp, PROBE_BYTES));
 	if (!tcp || (!wants && !before)) // a bare ACK wants no answer; it may show that there was one
 		return 0;
-	said.sequence = tcp->seq;
+	// A bare ACK has the number of the next request, which must not count as sent again.
+	said.sequence = wants ? tcp->seq : ~tcp->seq;
 	said.here = before ? before->here : 0;
 	if (wants && before && before->sequence == said.sequence) {
 		said.seen_ns = before->seen_ns;

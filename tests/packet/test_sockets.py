@@ -315,6 +315,20 @@ def test_who_says_the_same_again_and_again_is_reset(rig: Rig, version: int) -> N
     expect(rig.judge(says), says, "accept-fresh-new", RULE[version])
 
 
+def test_the_time_in_which_a_client_was_idle_does_not_count_as_unanswered(rig: Rig, version: int) -> None:
+    """The bare ACK after an answer has the sequence number of the client's next request."""
+    first, hears, second = (
+        segment(version, 44003, flags, seq=seq, data=data)
+        for flags, seq, data in (("PA", 7, b"hello"), ("A", 12, b""), ("PA", 12, b"again"))
+    )
+    rig.state("own+fresh+bereft")
+    for frame in (first, hears):
+        expect(rig.judge(frame), frame, "drop-fresh-unknown", RULE[version])
+    time.sleep(2.05)
+    for _ in range(3):
+        expect(rig.judge(second), second, "drop-fresh-unknown", RULE[version])
+
+
 def test_sockets_are_asked_only_in_transition(rig: Rig, version: int) -> None:
     with connection(rig, version) as (_, _, cport):
         frame = segment(version, cport, "A")
