@@ -291,11 +291,13 @@ def test_an_interface_that_is_no_longer_named_is_released(fresh: Rig) -> None:
     both = fresh.run(Filter.attach, replace(fresh.config, interfaces=("eth0", "second0")), KEY, [fresh.facts, facts])
     assert [one.reattached for one in both.attachments] == [True, False]
     both.close()
-    egress = partial(fresh.run, subprocess.check_output, ["tc", "filter", "show", "dev", "second0", "egress"])
-    assert b"farm_fence" in egress()
+    egress = partial(
+        fresh.run, subprocess.check_output, ["tc", "filter", "show", "dev", "second0", "egress"], text=True
+    )
+    assert "farm_fence" in egress()
 
     fresh.attach().close()
-    assert b"farm_fence" not in egress()
+    assert "farm_fence" not in egress()
     assert fresh.run(xdp_presence, facts.ifindex).any == 0
     assert fresh.run(xdp_presence, fresh.facts.ifindex).any
 
