@@ -245,6 +245,7 @@ def _facts(status: FarmStatus, now: str) -> str:
     facts = [
         ("view", seen),
         ("lease", left),
+        ("voters", _voters(status)),
         ("profile", f"{status['profile']}{'' if status['exclusive'] else ', exclusive=false'}"),
         ("delivery", status["delivery"]),
         ("VIPs", ", ".join(status["vips"])),
@@ -256,6 +257,14 @@ def _facts(status: FarmStatus, now: str) -> str:
         how = f"{attached['interface']} {attached['mode']}"
         facts.append(("filter", f"{how} ({attached['reason']})" if attached["reason"] else how))
     return "\n".join(f"  {name:<9} {text}" for name, text in facts if text)
+
+
+def _voters(status: FarmStatus) -> str:
+    """The voters in force; "" if all members vote and shall go on so."""
+    names = [member["name"] for member in status["members"] if member["voter"]]
+    if "voter_change" in status:
+        return f"{', '.join(names)} (a change has not ended)"
+    return ", ".join(names) if len(names) < len(status["members"]) else ""
 
 
 def _story(status: FarmStatus, now: str) -> str:

@@ -12,6 +12,7 @@ from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
 from farmd.daemon.hindered import hindered_problems, hindrance_of, is_standby
+from farmd.daemon.voterchange import is_overdue, roll_in_force, voter_change
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -24,7 +25,7 @@ from farmd.model.answers import (
     ViewData,
 )
 from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.nodes import SILENT, MemberState, NodeId, Role
 from farmd.model.rules import at_port
 from farmd.model.view import NO_CONFIG, ConfigId
 
@@ -77,6 +78,10 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         engine=_engine(report),
         config_hash=f"{local.config_id:016x}",
     )
+    if (change := voter_change(config, report)) is not None:
+        status["voter_change"] = change
+        if is_overdue(report, now_ns):
+            status["problems"].append(change)
     if config.health is not None:
         status["health"] = _health_url(config.health)
     return status
@@ -120,7 +125,7 @@ def _member(
         address=str(member.addresses[0]),
         number=member.id,
         role=member.role,
-        voter=member.id in config.voters,
+        voter=member.id in roll_in_force(config, report).voters,
         self=member.id == config.me.id,
         state=MemberState.UNSEEN if peer is None else peer.state,
         since=None if since_ns is None else utc_of_boot_ns(since_ns),
@@ -232,7 +237,9 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
         return step, ""
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     me = config.me.name
-    if not report.founded or 2 * len(away) < len(config.voters):
+    roll = roll_in_force(config, report)
+    heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
+    if not report.founded or not away or roll.quorum(heard):
         text = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
         if away or not report.founded:
             return text, ""

@@ -346,6 +346,8 @@ class FarmStatus(TypedDict):
     """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""
     modules: NotRequired[list[ModuleData]]
     """On the answering node."""
+    voter_change: NotRequired[ProblemData]
+    """Only while the voters in force are not those of farm.toml. After some seconds it is in `problems`, too."""
     config_hash: NotRequired[str]
     """A hash of all that nodes must agree on in farm.toml. Nodes with different hashes have different files."""
     mirrors: NotRequired[list[MirrorData]]

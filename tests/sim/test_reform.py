@@ -440,3 +440,24 @@ def test_a_farm_comes_back_whose_majority_restarted_with_the_next_roll() -> None
         world.boot(node)
     wait(world, 5 * SECOND)
     assert world.served() == 1
+
+
+def test_every_node_knows_whose_disk_holds_a_change_of_the_voters_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = formed(Farm(3))
+    written, until_ns = world.written, world.now_ns + 4 * SECOND
+
+    def late(host: Host, node: Node, roll: Roll) -> None:
+        written(host, node, roll) if host.id != 2 else world.at(max(until_ns, world.now_ns), written, host, node, roll)
+
+    monkeypatch.setattr(world, "written", late)
+    roll_out(world, voters=names(0))
+    wait(world, 3 * SECOND)
+    for name, host in world.hosts.items():
+        voters = status(world, name).voters
+        assert (voters.roll.lists, voters.writing) == ((names(0, 1, 2),), names(2))
+        assert voters.differs_since_ns is not None
+        assert 2 * SECOND < host.clock.local(world.now_ns) - voters.differs_since_ns < 4 * SECOND
+    wait(world, 3 * SECOND)
+    for name in world.hosts:
+        voters = status(world, name).voters
+        assert (voters.roll.lists, voters.writing, voters.differs_since_ns) == ((names(0),), names(), None)

@@ -362,8 +362,7 @@ class Engine:
 
     def _endpoints(self) -> list[Endpoints]:
         """The endpoints of the configurations that this node could use."""
-        ids = self._node.config_status.config_ids
-        return [config.endpoints for config_id, config in self._configs.items() if config_id in ids]
+        return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]
 
     def _is_current(self, arguments: dict[str, Any]) -> bool:
         """Whether the daemon looked at its sockets under the view of now."""
@@ -385,6 +384,7 @@ class Engine:
             planes=tuple(self._filter.planes[: len(status.planes)]),
             peers=tuple(map(PeerReport.of, status.peers)),
             founded=status.founded,
+            voters=status.voters,
             warnings=self._warnings + self._receiver.warnings(status.peers),
             missing={} if self._listeners is None else dict(self._listeners.missing),
             dropped={str(why): count for why, count in self._channel.counters.items()}

@@ -9,12 +9,13 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Self
 
-from farmd.cluster.protocol.commands import PeerStatus
+from farmd.cluster.protocol.binary import read_roll, roll_text
+from farmd.cluster.protocol.commands import PeerStatus, RollStatus
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import Ballot, ConfigId, View
+from farmd.model.view import NO_ROLL, Ballot, ConfigId, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +76,7 @@ class EngineReport:
     """Rules, by index, that nobody on this node listens for any more, and since when."""
     founded: bool = True
     """False while this node knows of no first view of the farm. That view needs every server."""
+    voters: RollStatus = field(default_factory=RollStatus)
 
 
 def encode_report(report: EngineReport) -> dict[str, Any]:
@@ -109,6 +111,7 @@ def encode_report(report: EngineReport) -> dict[str, Any]:
         "dropped": report.dropped,
         "missing": list(report.missing.items()),
         "founded": report.founded,
+        "voters": _encode_voters(report.voters),
     }
 
 
@@ -148,7 +151,18 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
         dropped=data["dropped"],
         missing=dict(data["missing"]),
         founded=data["founded"],
+        voters=_decode_voters(data.get("voters")),
     )
+
+
+def _encode_voters(voters: RollStatus) -> list[Any] | None:
+    if voters.roll == NO_ROLL:
+        return None
+    return [roll_text(voters.roll), voters.differs_since_ns, sorted(voters.writing)]
+
+
+def _decode_voters(data: list[Any] | None) -> RollStatus:
+    return RollStatus() if data is None else RollStatus(read_roll(data[0]), data[1], frozenset(map(NodeId, data[2])))
 
 
 def _encode_view(view: View) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from enum import StrEnum
 from farmd.cluster.protocol.messages import ClusterMessage
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import Ballot, ConfigId, Roll, View
+from farmd.model.view import NO_ROLL, Ballot, ConfigId, Roll, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +192,18 @@ class PeerStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class RollStatus:
+    """Who votes, and what a change of the voters waits for."""
+
+    roll: Roll = NO_ROLL
+    """That of the adopted view; before the first view, that on the disk."""
+    differs_since_ns: int | None = None
+    """Since when `roll` is not what the configuration wants; None while it is."""
+    writing: frozenset[NodeId] = frozenset()
+    """Live nodes that wait for their disks to take a roll."""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeStatus:
     """A frozen picture of one node."""
 
@@ -208,3 +220,4 @@ class NodeStatus:
     """By number."""
     founded: bool
     """This node has a roll on its disk. Until then the farm's first view needs every server."""
+    voters: RollStatus

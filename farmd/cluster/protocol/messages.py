@@ -96,6 +96,8 @@ class Heartbeat:
     promises to its ancestors to end."""
     deaf: bool = False
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
+    writing: bool = False
+    """It waits for its disk to take a roll. Only `status` reads this: it tells people whose disk holds a change up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +204,9 @@ _MAC_BYTES, _MAX_MACS = 6, 8
 _NO_GROUP = 255
 _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 64
-_FLAGS = ("started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf")
+_FLAGS = (
+    "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
+)  # fmt: skip
 _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
 

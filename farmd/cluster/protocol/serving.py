@@ -45,6 +45,7 @@ def beat(state: State, now_ns: int, to: NodeId | None = None) -> None:
         leaving=state.leaving,
         unfit=state.unfit,
         deaf=state.deaf,
+        writing=state.writing is not None,
         counted=state.counted,
         established=state.established,
         held=state.held,

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.commands import NodeStatus, PeerStatus, Phase
+from farmd.cluster.protocol.commands import NodeStatus, PeerStatus, Phase, RollStatus
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.settings import NEVER_NS
 from farmd.cluster.protocol.state import State
@@ -15,9 +15,14 @@ class MemberStates:
 
     def __init__(self) -> None:
         self._since: dict[NodeId, tuple[MemberState, int]] = {}
+        self._differs_since_ns: int | None = None
 
     def note(self, state: State, now_ns: int) -> None:
-        """Look at every member again."""
+        """Look at every member again, and at the roll."""
+        if state.view.roll.lists == (state.settings.voters,):
+            self._differs_since_ns = None
+        elif self._differs_since_ns is None:
+            self._differs_since_ns = now_ns
         for node in sorted(state.settings.everyone):
             now = _member_state(state, now_ns, node)
             if self._since.get(node, (None, 0))[0] is not now:
@@ -36,6 +41,7 @@ class MemberStates:
             planes=state.planes,
             peers=tuple(self._peer(state, now_ns, node) for node in sorted(state.settings.everyone)),
             founded=state.disk is not None,
+            voters=RollStatus(state.view.roll, self._differs_since_ns, _writing(state, now_ns)),
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
@@ -59,6 +65,12 @@ class MemberStates:
             config_ids=last.config_ids if last else (),
             hindered=last.hindered if last else b"",
         )
+
+
+def _writing(state: State, now_ns: int) -> frozenset[NodeId]:
+    heard = (peer for peer in state.peers.values() if _present(state, now_ns, peer))
+    peers = frozenset(peer.id for peer in heard if peer.last is not None and peer.last.writing)
+    return peers if state.writing is None else peers | {state.me}
 
 
 def _phase(state: State, now_ns: int) -> Phase:

@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `status` says of the voters: who votes now, and why that is not yet what farm.toml wants. Pure.
+
+The voters change only when every live member has the new roll on its disk. Until then the farm depends on the old ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from farmd.base.phrases import listed
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farmconfig import FarmConfig
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import SILENT, NodeId
+from farmd.model.view import NO_BALLOT, NO_ROLL, Roll
+
+_USUAL_NS = 5_000_000_000
+"""A change of the voters may take so long, because each farmd starts again before it writes the roll."""
+
+
+def roll_in_force(config: FarmConfig, report: EngineReport) -> Roll:
+    """Who votes now. Those of farm.toml if the farm has never begun, or if an older engine does not say."""
+    roll = report.voters.roll
+    is_known = roll != NO_ROLL and (roll.since > NO_BALLOT or report.view is not None)
+    return roll if is_known else Roll(NO_BALLOT, (config.voters,))
+
+
+def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None:
+    """What the voters of farm.toml wait for; None if they are in force.
+
+    It is a warning if they wait for servers that are away: `status` names each of those as a problem of its own.
+    """
+    roll = roll_in_force(config, report)
+    if roll.lists == (config.voters,):
+        return None
+    needs = " and of ".join(f"({_names(config, voters)})" for voters in roll.lists)
+    text = f"the voters of farm.toml are not in force: the farm still needs a majority of {needs}"
+    away = config.voters & {peer.id for peer in report.peers if peer.state in SILENT}
+    if report.voters.writing:
+        names = _names(config, report.voters.writing)
+        text += f", because the disk of {names} has not taken the new list"
+        step = f"Make room on {names}, or mend what `farmctl status` says there. Switch no server off until then"
+    elif 2 * len(away) >= len(config.voters):
+        return ProblemData(severity="warning", text=text, next_step=f"Bring {_names(config, away)} back")
+    else:
+        step = "See `farmctl status` on each server: a disk may be full. Switch no server off until this has ended"
+    return ProblemData(severity="error", text=text, next_step=step)
+
+
+def is_overdue(report: EngineReport, now_ns: int) -> bool:
+    """Whether the change of the voters has taken longer than usual."""
+    since_ns = report.voters.differs_since_ns
+    return since_ns is not None and now_ns - since_ns >= _USUAL_NS
+
+
+def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
+    names = {member.id: member.name for member in config.members}
+    return listed([names.get(node, f"the former member number {node}") for node in sorted(nodes)])
