@@ -3,21 +3,27 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import TimedOut
+from farmd.base.errors import FarmError, TimedOut
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
+from farmd.model.answers import ProblemData
+from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
-    from farmd.client import Answer, Client
+    from farmd.client import Client
 
 _CHECK_S = 60.0
 """Every server checks the files before any server takes them."""
 _IN_FORCE_S = 60.0
+_VOTERS_S = 30.0
 
 FileArgument = Annotated[
     Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this server's own]")
@@ -56,7 +62,7 @@ def apply(
 @verb(any_node=True)
 def diff(session: Session, file: FileArgument = None) -> None:
     """Show what `farmctl apply` would change, and all mistakes."""
-    answer = _client(session).compare_configuration(farm_toml=_text(file))
+    answer = patient_client(session).compare_configuration(farm_toml=_text(file))
     session.show(answer, answer.data["difference"] or "nothing would change")
 
 
@@ -112,41 +118,74 @@ def _text(file: Path | None) -> str | None:
     return text
 
 
-def _client(session: Session) -> Client:
+def patient_client(session: Session) -> Client:
     """farmd, with the patience that a check on all servers takes."""
-    from dataclasses import replace
-
     return replace(session, timeout_s=max(session.timeout_s, _CHECK_S)).client()
 
 
 def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     """Make the next revision, wait until it is in force here, and say so. Its number."""
-    answer = _client(session).change_configuration(**wanted)
+    answer = patient_client(session).change_configuration(**wanted)
     if not session.json and not is_quiet:
         warn(answer.warnings)
         if answer.data["difference"]:
             note(answer.data["difference"])
         say(answer.data["text"])
-    _wait_in_force(session, answer)
+    made = int(answer.data["revision"])
+    wait_in_force(session, made)
     if is_quiet:
-        pass
-    elif session.json:
+        return made
+    if confirm_s := wanted.get("confirm_s"):
+        done = f"revision {made} is taken back soon unless you run `farmctl confirm`"
+        wait_for_voters(session, done, confirm_s / 4)  # People need the rest to confirm.
+    else:
+        wait_for_voters(session, f"the servers use revision {made}")
+    if session.json:
         say_json(answer.raw)
-    elif wanted.get("confirm_s"):
-        say(f"in force; it is taken back in {wanted['confirm_s']} s unless you run `farmctl confirm`")
+    elif confirm_s:
+        say(f"in force; it is taken back in {confirm_s} s unless you run `farmctl confirm`")
     elif answer.data["difference"]:
         say("in force")
-    return int(answer.data["revision"])
+    return made
 
 
-def _wait_in_force(session: Session, answer: Answer[dict[str, Any]]) -> None:
-    """farmd starts again meanwhile, as after a reload."""
-    made = answer.data["revision"]
+def wait_in_force(session: Session, made: int) -> None:
+    """Wait until revision `made` is in force here. farmd starts again meanwhile, as after a reload."""
 
     def is_settled() -> bool:
         now = session.client().configuration().data
         return bool(now["is_in_force"] or now["revision"]["number"] != made)
 
     if not wait_until(is_settled, _IN_FORCE_S):
-        cause = f"revision {made} is not in force after {_IN_FORCE_S:.0f} s"
-        raise TimedOut("the configuration", cause, "See in `farmctl status` which nodes do not have it yet")
+        raise not_in_force(session, "the configuration", f"revision {made} is not in force after {_IN_FORCE_S:.0f} s")
+
+
+def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
+    """The error for a revision that is late. It names the servers that cannot take the revision, and why."""
+    reasons = []
+    with suppress(FarmError):
+        for member in session.client().status().data["members"]:
+            if member["state"] not in SILENT:
+                there = session if member["self"] else replace(session, node=member["name"])
+                with suppress(FarmError):
+                    if why := there.client().configuration().data.get("why_behind"):
+                        reasons.append(f"on {member['name']} {why}")
+    if reasons:
+        return TimedOut(subject, f"{cause}: {'; '.join(reasons)}", "Mend that: the revision then comes by itself")
+    return TimedOut(subject, cause, "See in `farmctl status` which nodes do not have it yet")
+
+
+def wait_for_voters(session: Session, done: str, most_s: float = math.inf) -> None:
+    """Wait until the voters of farm.toml are in force, unless most of them are away. `done` says what is so already."""
+    waiting: ProblemData | None = None
+
+    def has_ended() -> bool:
+        nonlocal waiting
+        waiting = session.client().status().data.get("voter_change")
+        return waiting is None or waiting["severity"] != "error"
+
+    is_late = not wait_until(has_ended, min(_VOTERS_S, most_s))
+    if waiting is not None and is_late:
+        raise TimedOut("the cluster", f"{done}, but {waiting['text']}", waiting["next_step"])
+    if waiting is not None:
+        note(f"{waiting['text']}. {waiting['next_step']}.")

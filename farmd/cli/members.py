@@ -14,7 +14,7 @@ import typer
 from farmd.base.errors import DaemonUnreachable, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.cluster import give_up_lost, invitation
-from farmd.cli.configuration import AloneOption, change
+from farmd.cli.configuration import AloneOption, change, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb, wait_until
@@ -41,7 +41,11 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     NODE may be off, or stolen. If it runs, its connections get a minute to end first. Then the cluster gets new keys,
     so that nobody can use the old ones that are still on NODE. If this is interrupted, run it again.
     """
-    is_out = node in session.client().configuration().data["former"]
+    known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
+    is_out = node in known["former"]
+    if is_out:
+        with _half_done(node):
+            wait_in_force(session, known["revision"]["number"])
     member, others = _members(session, "" if is_out else node)
     if member["self"] and not is_out:
         raise Refused(f"node {node}", "a server cannot remove itself", "Run this on another one")
@@ -58,6 +62,7 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
             change(session, is_quiet=True, remove=node, alone=alone_now)
     with _half_done(node):
         _rekey(session, others, alone=alone)
+    wait_for_voters(session, f"{node} is no member any more")
     session.done(f"{node} is no member any more. To remove farmd from it, run `apt-get purge farmd` there.")
 
 
@@ -108,9 +113,9 @@ def _half_done(node: str) -> Iterator[None]:
     """Until the cluster has new keys, NODE knows those in use."""
     try:
         yield
-    except TimedOut as error:
+    except (PeerError, TimedOut) as error:
         step = f"{error.next_step}. {node} is out only when this has ended: then run `farmctl remove {node}` again"
-        raise TimedOut(error.subject, error.cause, step) from error
+        raise type(error)(error.subject, error.cause, step) from error
 
 
 def _members(session: Session, node: str) -> tuple[MemberData, Sequence[MemberData]]:
@@ -177,7 +182,8 @@ def _wait_everywhere(session: Session, names: Sequence[str], revision: int) -> N
     for name in names:
         if not wait_until(partial(_has, changed(session, node=name).client(), revision), _EVERYWHERE_S):
             cause = f"revision {revision} is not in force there after {_EVERYWHERE_S:.0f} s"
-            raise TimedOut(f"node {name}", cause, "See `farmctl status`, then run the same command again")
+            late = not_in_force(session, f"node {name}", cause)
+            raise TimedOut(late.subject, late.cause, f"{late.next_step}. Then run the same command again")
 
 
 def _has(client: Client, revision: int) -> bool:

@@ -110,8 +110,8 @@ class ConfigurationKeeper:
         """By member: how often in a row the server at its address showed a certificate for another address. Once means
         nothing: a server whose address has changed renews its certificate.
         """
-        self._unfit: RevisionRank | None = None
-        """A revision that this server cannot use."""
+        self.unfit: tuple[RevisionRank, str] | None = None
+        """A revision that this server could not take, and why."""
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
 
@@ -167,16 +167,19 @@ class ConfigurationKeeper:
                     agreed |= await self._get_locks(away, after.me.id, old, new)
                 check_majority(before.voters, agreed, alone)
                 _check_content(after, agreed, content)
+                others = [member for member in asked if member.id in agreed and member.id != after.me.id]
+                failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
+                took = {member.id for member, why in zip(others, failed, strict=True) if not why}
+                if took or alone or has_majority(before.voters, {after.me.id}):  # What another server has will spread.
+                    await asyncio.to_thread(self._take, new, content.on(after.me))
+                    took.add(after.me.id)
             except FarmError:
                 await self._release_locks(asked, new)
                 raise
-            others = [member for member in asked if member.id in agreed and member.id != after.me.id]
-            gave = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
-            took = {after.me.id, *(member.id for member, done in zip(others, gave, strict=True) if done)}
-            check_taken(before.voters, took, new, alone)
-            await asyncio.to_thread(self._take, new, content.on(after.me))
             await self._release_locks([member for member in asked if member.id not in took], new)
-        self._reload()
+        if took:
+            self._reload()
+        check_taken(before.voters, took, new, alone, [why for why in failed if why])
         return Changed(old, new, [member.name for member in after.members if member.id not in took])
 
     # -- what other servers ask -----------------------------------------------------------------------------------
@@ -285,8 +288,8 @@ class ConfigurationKeeper:
             me = (await asyncio.to_thread(self.here))[0].me.name
             if not farmtext.has_member(new.files.farm_toml, me):
                 self.exclusion = f"revision {new.number} of the configuration has no member {me}"
-            if self._unfit != new.rank:  # Log it once, though the same revision is fetched again and again.
-                self._unfit = new.rank
+            if self.unfit != (new.rank, error.cause):  # Log it once, though it is fetched again and again.
+                self.unfit = (new.rank, error.cause)
                 text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
                 self._tell("configuration.rejected", text)
 
@@ -335,11 +338,13 @@ class ConfigurationKeeper:
         question = {"revision": new.pack(), "based_on": list(new.rank), "ends": True}
         await asyncio.gather(*(self.ask(member, LOCK, question) for member in members), return_exceptions=True)
 
-    async def _give(self, member: Member, new: Revision, begins: str) -> bool:
-        with suppress(FarmError):
+    async def _give(self, member: Member, new: Revision, begins: str) -> str:
+        """Why `member` has not taken `new`; "" if it has."""
+        try:
             await self.ask(member, TAKE, {"revision": new.pack()} | ({"first": begins} if begins else {}))
-            return True
-        return False
+        except FarmError as error:
+            return f"{member.name} went away" if isinstance(error, _AWAY) else f"on {member.name} {error.cause}"
+        return ""
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
         """Raises a FarmError if this server could not use `files`.

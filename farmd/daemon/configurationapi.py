@@ -73,8 +73,7 @@ class ConfigurationApi(Part):
 
     async def run(self) -> None:
         """Keep up with the other servers."""
-        with suppress(FarmError, LookupError, ValueError):  # A revision of another version.
-            self._former = await asyncio.to_thread(self._find_former)
+        self._former = await asyncio.to_thread(self._find_former)
         await self._keeper.watch([member for member in self._config.members if member != self._config.me])
 
     async def show(self) -> PartStatus:
@@ -103,8 +102,10 @@ class ConfigurationApi(Part):
         return PartStatus(problems=problems)
 
     def _find_former(self) -> list[str]:
-        known = [one.revision.files for one in self._keeper.archive.all()]
-        return rekeying.former_members(known, known[-1]) if known else []
+        with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
+            known = [one.revision.files for one in self._keeper.archive.all()]
+            return rekeying.former_members(known, known[-1])
+        return []
 
     # -- for people -----------------------------------------------------------------------------------------------
 
@@ -116,7 +117,18 @@ class ConfigurationApi(Part):
         texts = {path.rpartition("/")[0]: file for path, file in newest.files.modules.items() if path.endswith(_MODULE)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
-        return known | {"former": self._former, "modules": modules, "is_settled": is_settled}
+        # A removal that is not in force yet has not restarted farmd.
+        former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former)
+        behind = await asyncio.to_thread(self._why_behind, newest)
+        return known | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
+
+    def _why_behind(self, newest: Revision) -> str:
+        """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
+        unfit = self._keeper.unfit
+        if unfit is not None and unfit[0] > newest.rank:
+            return "" if self._keeper.exclusion else unfit[1]  # No revision waits for a server that it removes.
+        is_placed = not newest.number or self._keeper.archive.is_installed(newest)
+        return "" if is_placed else "its files are not in their place yet: the disk may be full"
 
     def _is_settled(self) -> bool:
         """Whether the voters' roll on this server is free of former members."""

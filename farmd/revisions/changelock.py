@@ -12,7 +12,7 @@ its lock only for a later time than before.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from farmd.base.errors import PeerError, Refused
@@ -76,10 +76,11 @@ def check_majority(voters: Voters, agreed: Collection[NodeId], alone: bool) -> N
     raise Refused("the configuration", cause, step)
 
 
-def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: bool) -> None:
-    """Raises PeerError if a majority agreed to `new`, but no majority has taken it."""
+def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: bool, failures: Sequence[str]) -> None:
+    """Raises PeerError if a majority agreed to `new`, but no majority has taken it. `failures` say why not."""
     if has_majority(voters, took) or alone:
         return
     here = len(voters & set(took))
-    cause = f"{here} of {len(voters)} voters have revision {new.number}; the others went away in the middle"
-    raise PeerError("the configuration", cause, "See `farmctl history` in a minute: those who have it pass it on")
+    cause = f"only {here} of {len(voters)} voters have revision {new.number}: {'; '.join(failures)}"
+    step = "Mend that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again"
+    raise PeerError("the configuration", cause, step)

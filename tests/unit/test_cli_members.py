@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import Refused, TimedOut
-from farmd.cli import backup, cluster, members
+from farmd.cli import backup, cluster, configuration, members
 from farmd.cli.session import Session
 from farmd.config import farmfile
 from farmd.host import claims, interfaces
@@ -136,6 +136,35 @@ def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed
     with pytest.raises(TimedOut, match="still needs the vote"):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3"]
+
+
+def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """farmd still goes by the old configuration, so its status names the removed server."""
+    cluster = Cluster()
+
+    def stuck() -> Any:
+        why = "it cannot be written" if cluster.asked[-1] == "node2" else ""
+        said = {"revision": {"number": 1}, "is_in_force": False, "former": ["node3"], "why_behind": why}
+        return SimpleNamespace(data=said)
+
+    monkeypatch.setattr(cluster, "configuration", stuck)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Mend .* `farmctl remove node3` again"):
+        members.remove(Session.from_environment(), "node3")
+
+
+def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    change = {"severity": "error", "text": "the disk of node2 is full", "next_step": "Make room"}
+    said = {"voter_change": change}
+    monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    monkeypatch.setattr(configuration, "_VOTERS_S", 0)
+    with pytest.raises(TimedOut, match="node3 is no member any more, but the disk of node2 is full"):
+        members.remove(Session.from_environment(), "node3")
+    assert cluster.changes == ["node3", "add", "use", "drop"]
 
 
 def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

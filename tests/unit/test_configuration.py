@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import random
 import ssl
@@ -667,3 +668,41 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
     assert [member.name for member in folder.check(files, keeper.farm_toml).members] == ["node0", "node2"]
     with pytest.raises(Refused, match=r"module db has a copy .* `farmctl replace node2`"):
         api._wanted(Body({"remove": "node2"}), newest)
+
+
+def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ConfigurationKeeper) -> None:
+    def add(_: Revision) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(keeper.archive, "add", add)
+
+
+def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_once(cluster: Cluster) -> None:
+    files = cluster.with_vip("node0", "192.0.2.102")
+    with pytest.MonkeyPatch.context() as full:
+        for node in ("node1", "node2"):
+            fill_disk(full, cluster.keepers[node])
+        with pytest.raises(PeerError, match=r"only 0 of 3 .* on node1 it cannot be written: No space .*; on node2"):
+            asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    assert cluster.keepers["node0"].newest().number == 0
+
+    assert asyncio.run(cluster.change("node0", files, "ops", "a test"))[1] == []
+
+
+def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So `farmctl remove` goes on when it is run again, and can name the disk."""
+    cluster = Cluster(tmp_path, 4)
+    asyncio.run(cluster.catch_up())
+    first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))
+    apis = [ConfigurationApi(keeper, keeper.here()[0], is_in_force=True) for keeper in (first, full, removed)]
+    fill_disk(monkeypatch, full)
+    files, why = apis[0]._wanted(Body({"remove": "node3"}), first.newest())
+    with pytest.raises(PeerError, match=r"only 2 of 4 .* on node1 it cannot be written"):
+        asyncio.run(cluster.change("node0", files, "ops", why))
+    for keeper in (full, removed):
+        asyncio.run(keeper._fetch(first.here()[0].me))
+
+    request: Any = None
+    said = [asyncio.run(api._current(request)) for api in apis]
+    assert said[0]["former"] == ["node3"]
+    assert [one["why_behind"] for one in said] == ["", "it cannot be written: No space left on device", ""]
