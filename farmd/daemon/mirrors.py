@@ -30,6 +30,7 @@ from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
+from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.removal import delete
 from farmd.model.answers import ProblemData
@@ -237,6 +238,8 @@ class Mirrors(Part):
                 break
             await asyncio.sleep(_LOOK_S)
         if (folder / FILE).exists():
+            for path in config.paths:
+                refuse_if_cover_moved(path)  # If that was the reason, name it here and not only in the journal.
             raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         self._tell("mirror.removed", text, {"mirror": name})

@@ -6,13 +6,15 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, as_text
 from farmd.mirror.datapath.covers import BACKING, NOTICE, is_covered
-from farmd.mirror.datapath.kernelmounts import is_ours, mounted_in
+from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import unmount
 from tests.mirror.writing import until
@@ -213,6 +215,120 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
         one.ctl("promote")
         (one.wal / "file").write_text("rows")
         equal(nodes, one)
+
+
+def test_an_empty_directory_at_the_old_path_of_a_primarys_is_left_alone() -> None:
+    with TwoNodes("mce", second="tmpfs", below="pg") as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["wal"]
+        (place / "table").write_text("rows")
+        old, new = place.parent, one.second / "renamed"
+        old.rename(new)
+        try:
+            place.mkdir(parents=True)
+            where = f"it is at {new}/wal now"
+            one.wait("told of it", lambda status: where in status["why"] and status["role"] != "primary", 10)
+            assert where in one.refused("promote")
+            until("no dead mount stays", lambda: is_covered(new / "wal"))
+            one.ctl("stop")
+            assert where in one.ctl("start", code=1)["stderr"]
+            assert where in one.refused("remove")
+            assert layers(place) == []
+        finally:
+            subprocess.run(["sh", "-c", f"rm -rf {old}; mv {new} {old}"], check=True)
+        one.ctl("start")
+        one.ctl("promote")
+        assert (place / "table").read_text() == "rows"
+        equal(nodes, one)
+
+
+@contextmanager
+def _other_disk(over: Path) -> Iterator[None]:
+    subprocess.run(["mount", "-t", "tmpfs", "new", str(over)], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", str(over)], check=True)
+
+
+@pytest.mark.parametrize("above", ["", "..", "../.."])
+def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: str) -> None:
+    """An administrator moves the database to a larger disk, and mounts that at the directory or above it."""
+    with TwoNodes("mch", second="tmpfs", below="pg") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        for node in (two, one):
+            place = node.places["wal"]
+            over = (place / above).resolve()
+            with _other_disk(over):
+                place.mkdir(parents=True, exist_ok=True)
+                (place / "new").write_text("rows")
+                if node is one:
+                    assert f"mounted over {over}," in one.refused("swap")
+                status = node.wait("told of it", lambda status: status["barred"] and status["role"] == "waiting", 5)
+                assert not status["in_sync"]
+                assert f"`umount {over}`" in status["why"]
+                assert f"mounted over {over}," in node.refused("promote")
+                if node is two and above:
+                    two.ctl("stop")
+                    assert f"mounted over {over}," in two.ctl("start", code=1)["stderr"]
+                assert (place / "new").read_text() == "rows"
+            if node is one:
+                one.wait("mended", lambda status: not status["barred"])
+                one.ctl("promote")
+            elif above:
+                two.ctl("start")
+            (one.wal / f"after{node.number}").write_text("rows")
+            equal(nodes, one)
+
+
+def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
+    with TwoNodes("mci", "--image", "64M") as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        with (place / "table").open("w") as file:
+            file.write("rows")
+            file.flush()
+            os.fsync(file.fileno())
+        with _other_disk(place):
+            one.wait("told of it", lambda status: status["barred"] and status["data_path_pid"] is None, 10)
+        one.wait("mended", lambda status: not status["barred"])
+        assert is_covered(place)
+        one.ctl("promote")
+        assert (place / "table").read_text() == "rows"
+
+
+def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle() -> None:
+    with TwoNodes("mcl", second="tmpfs", below="pg") as nodes:
+        two = nodes.two
+        begin(nodes)
+        two.ctl("stop")
+        two.uncover()
+        disk, aside = two.places["wal"].parent, two.second / "disk"
+        disk.rename(aside)
+        two.places["wal"].mkdir(parents=True)
+        _cover(two)
+        subprocess.run(["mount", "--bind", str(aside), str(disk)], check=True)
+        two.ctl("start")
+        assert [each.name for each in two.places["wal"].iterdir()] == [NOTICE]
+        equal(nodes)
+
+
+@pytest.mark.parametrize("options", [(), ("--image", "64M")])
+def test_a_program_in_a_mount_that_was_detached_is_named(options: tuple[str, ...]) -> None:
+    with TwoNodes("mcz", *options) as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        with (place / "table").open("w") as file:
+            subprocess.run(["umount", "-l", str(place)], check=True)
+            assert f"(pid {os.getpid()})" in one.refused("swap")
+            until("it is mounted again", lambda: not is_covered(place))
+            assert f"(pid {os.getpid()})" in one.refused("demote")
+            assert os.path.samestat(os.fstat(file.fileno()), (place / "table").stat()), "two file systems on one disk"
+        one.ctl("swap")
 
 
 def test_a_stopped_mirror_does_not_keep_its_file_system_in_use() -> None:

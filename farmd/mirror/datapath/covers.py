@@ -14,20 +14,22 @@ writes, and the next failover loses them. With it, the database finds no data an
 
 With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
 only while the node runs. The cover stays when the node is stopped.
+
+The kernel's table of mounts shows with each cover the path that it was made for: `farmd-cover[/srv/data]` in `findmnt`.
+So a cover is found also after somebody has renamed a folder above it, or has mounted over one.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath.kernelmounts import (
     FILE_SYSTEM,
-    Mount,
     bind,
     bind_below,
     bind_read_only,
@@ -39,6 +41,7 @@ from farmd.mirror.datapath.kernelmounts import (
     unmount_all,
     users,
 )
+from farmd.mirror.datapath.mounttable import Mount, MountEntry, MountTable
 
 SOURCE = "farmd-cover"
 """A mount with this source is a cover."""
@@ -124,21 +127,57 @@ def closed_after_failure(folder: Path) -> Iterator[None]:
 
 
 def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
-    """While the node runs: raise Refused if a folder above a directory was renamed. Its mounts have moved with it."""
-    for path in config.paths:
-        if layers(path):
+    """While the node runs: raise Refused if a directory's path no longer leads to this node's copy.
+
+    Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. What is at the
+    path now belongs to that person: the node must neither cover it nor count its own copy as what programs use.
+    """
+    table = MountTable()
+    for each in config.directories:
+        path = Path(each.path)
+        if _hides([layer.mount for layer in table.layers(path)], is_image=each.image_bytes > 0):
             continue
-        places = [each for each in mounted_in(Path("/")) if each.name == path.name and each not in config.paths]
-        now = next((each for each in places if _is_own_cover(config, folder, each)), path.resolve())
-        if now != path or not path.is_dir():
-            cause = "a folder above it was renamed" + f", and it is at {now} now" * (now != path)
-            raise Refused(str(path), cause, "Give that folder its old name again. The mirror goes on by itself then")
+        place = backing(folder, each)
+        bare = [entry.spot(place) for entry in table.entries if entry.path == place]
+        if (spot := table.spot(path)) is not None and spot not in bare:
+            raise _moved(table, path)
 
 
-def _is_own_cover(config: MirrorConfig, folder: Path, path: Path) -> bool:
-    with suppress(OSError):  # another mount above `path` may hide it
-        return is_covered(path) and (path / NOTICE).read_text() == _notice(config, folder)
-    return False
+def refuse_if_cover_moved(path: Path) -> None:
+    """As `refuse_if_moved`, while the node does not run. Then only the cover tells where the copy is."""
+    table = MountTable()
+    own = _covers_for(table, path)
+    if not own or any(_is_cover(layer.mount) for layer in table.layers(path)):
+        return
+    if table.spot(path) not in map(table.spot_below, own):
+        raise _moved(table, path)
+
+
+def places_of_cover(path: Path) -> list[Path]:
+    """Where the cover that was made for `path` is now."""
+    return [each.path for each in _covers_for(MountTable(), path)]
+
+
+def _covers_for(table: MountTable, path: Path) -> list[MountEntry]:
+    return [each for each in table.entries if _is_cover(each.mount) and each.root == path]
+
+
+def _moved(table: MountTable, path: Path) -> Refused:
+    own = _covers_for(table, path)
+    here = [each for each in own if each.path == path]
+    if here:
+        over = table.hidden_by(here[-1]) or path
+        cause = f"something else was mounted over {over}, so what programs write there is not replicated"
+        step = (
+            f"Stop them, save what they wrote there, and run `umount {over}`. This node's copy is below it, unchanged"
+        )
+    elif own:
+        cause = f"a folder above it was renamed, and it is at {own[-1].path} now"
+        step = "Give that folder its old name again (`mv -T`); first move away whatever has that name now"
+    else:
+        cause = "it no longer leads to this node's copy, so what programs write there is not replicated"
+        step = "Mount its file system again; if a folder above it was renamed, give that its old name again"
+    return Refused(str(path), cause, step)
 
 
 def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
@@ -173,8 +212,8 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
 
 def _hides(found: list[Mount], *, is_image: bool) -> bool:
     """Whether the mounts at a path leave no way to the bare directory: the uppermost is a cover or the mirror's own."""
-    if is_image:  # On the primary the uppermost mount is the image's ext4, so look for a cover below it.
-        return any(map(_is_cover, found))
+    if is_image and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
+        return any(map(_is_cover, found))  # On the primary the image's ext4 is mounted over the cover.
     return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FILE_SYSTEM)
 
 
@@ -198,11 +237,11 @@ def _explained(path: Path) -> Iterator[None]:
 
 
 def _hide(folder: Path, path: Path, text: str) -> None:
-    staged = folder / "cover"
+    staged, inside = folder / "cover", path.relative_to("/")
     staged.mkdir(mode=0o700, exist_ok=True)
-    mount_tmpfs(SOURCE, staged, {NOTICE: text})
+    mount_tmpfs(SOURCE, staged, {inside / NOTICE: text})
     try:
-        bind(staged, path)
+        bind(staged / inside, path)
     finally:
         unmount_all(staged)
 

@@ -75,7 +75,8 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 def clear(config: MirrorConfig, folder: Path) -> None:
     """Unmount what earlier runs of the node left mounted. Only with the node's lock held."""
-    for path in (*config.paths, folder / POINT):
+    moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
+    for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)
 
 
@@ -118,7 +119,10 @@ def _open(path: Path) -> int:
     try:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        step = "Make the directory; if a folder above it was renamed, give that its old name again"
+        step = (
+            "Mount its file system; if a folder above it was renamed, give that its old name again. Make the directory"
+            " only for a mirror that has no copy here yet"
+        )
         raise FarmError(str(path), f"it cannot be opened ({error.strerror})", step) from error
 
 

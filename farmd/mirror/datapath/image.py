@@ -27,7 +27,7 @@ FILE = "farmd.image"
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"
 _NOATIME, _DETACH = 1024, 2
-_LOOP_CTL_GET_FREE, _LOOP_CONFIGURE = 0x4C82, 0x4C0A
+_LOOP_CTL_GET_FREE, _LOOP_CONFIGURE, _LOOP_GET_STATUS64, _STATUS_BYTES = 0x4C82, 0x4C0A, 0x4C05, 232
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _FS_IOC_SHUTDOWN, _NO_LOG_FLUSH = 0x8004587D, 2
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
@@ -46,6 +46,8 @@ class Image:
         """Where the mirror's own file system is mounted."""
         self.point.mkdir(mode=0o700, exist_ok=True)
         self._mounting = threading.Lock()
+        self._loop = ""
+        """The path of the loop device that `mount` has used last."""
 
     def mount(self) -> bool:
         """Mount the ext4 at the directory; it replays its journal. False: it is mounted already. Raises KernelError.
@@ -56,8 +58,11 @@ class Image:
         with self._mounting:
             if self.is_mounted():
                 return False
-            with scoped(self._attach()) as device:  # the mount keeps the device; without a mount it vanishes now
-                mount_device(os.readlink(f"/proc/self/fd/{device}"), self._directory)
+            # After `umount -l` programs may still use the ext4. Through the same device the kernel mounts the same one.
+            # The mount keeps the device; without a mount it vanishes now.
+            with scoped(self._open_loop() or self._attach()) as device:
+                self._loop = os.readlink(f"/proc/self/fd/{device}")
+                mount_device(self._loop, self._directory)
             return True
 
     def unmount(self) -> None:
@@ -86,6 +91,22 @@ class Image:
             return False
         # The kernel shortens the path once the mirror's own mount is gone.
         return behind in (str(self.point / self._file), f"/{self._file}")
+
+    def device(self) -> str:
+        """The number of the ext4's device, as `7:2`, also after `umount -l`. Empty if there is no such device."""
+        if (loop := self._open_loop()) is None:
+            return ""
+        with scoped(loop):
+            number = os.fstat(loop).st_rdev
+        return f"{os.major(number)}:{os.minor(number)}"
+
+    def _open_loop(self) -> int | None:
+        """Open the last loop device, if it is still on the file that the mirror serves now."""
+        with contextlib.suppress(OSError), scoped(os.open(self._loop, os.O_RDONLY | os.O_CLOEXEC)) as loop:
+            (behind,) = struct.unpack_from("=Q", fcntl.ioctl(loop, _LOOP_GET_STATUS64, bytes(_STATUS_BYTES)))
+            if f"{os.major(behind)}:{os.minor(behind)}" == top(self.point).device:
+                return os.dup(loop)
+        return None
 
     def _attach(self) -> int:
         """Open a loop device on the image."""

@@ -12,21 +12,23 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Iterator, Mapping
+import struct
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
-from typing import NamedTuple
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
+from farmd.mirror.datapath.mounttable import Mount, MountTable
 
 FILE_SYSTEM = "fuse.farmd-mirror"
 _DETACH, _EXPIRE, _NOFOLLOW = 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
 _NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR = 0x20000, -100, 1, 4
+_DONT_SYNC, _STATX_BYTES, _DEVICE_AT = 0x4000, 256, 136
 
 
 class BindMounts:
@@ -84,36 +86,19 @@ def is_ours(directory: Path) -> bool:
     return top(directory).kind == FILE_SYSTEM
 
 
-class Mount(NamedTuple):
-    """What is mounted at a path, as this process sees it. The texts are empty if nothing is mounted."""
-
-    kind: str = ""
-    source: str = ""
-    device: str = ""
-    """Device number of the file system, as `0:55`. It is the same in every mount namespace."""
-
-
 def top(directory: Path) -> Mount:
     """The uppermost mount at `directory`."""
     return (Mount(), *layers(directory))[-1]
 
 
 def layers(directory: Path) -> list[Mount]:
-    """All mounts at `directory`, the uppermost last. This asks no file system, so a dead one cannot block it."""
-    return [mount for path, mount in _mounts() if path == directory]
+    """The mounts that the path `directory` leads to, the uppermost last. A dead file system cannot block this."""
+    return [each.mount for each in MountTable().layers(directory)]
 
 
 def mounted_in(folder: Path) -> list[Path]:
-    """Where something is mounted at or below `folder`, the latest mount last."""
-    return [path for path, _ in _mounts() if path.is_relative_to(folder)]
-
-
-def _mounts() -> Iterator[tuple[Path, Mount]]:
-    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-        fields = line.split()
-        path = Path(os.fsdecode(fields[4].decode("unicode_escape").encode("latin-1")))
-        kind, source = fields[fields.index(b"-") + 1 :][:2]
-        yield path, Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
+    """Where something is mounted at or below `folder`, hidden or not, the latest mount last."""
+    return [each.path for each in MountTable().entries if each.path.is_relative_to(folder)]
 
 
 def bind(source: Path, directory: Path) -> None:
@@ -163,12 +148,14 @@ def _open_below(source: Path, count: int) -> int:
     return libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)
 
 
-def mount_tmpfs(name: str, directory: Path, files: Mapping[str, str]) -> None:
-    """Mount a small file system with `files` (text by name), read-only also where it is bound. Raises OSError."""
+def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
+    """Mount a small file system with `files` (text by path in it), read-only also where it is bound. Raises OSError."""
     flags = _NOSUID | _NODEV | _NOEXEC
     _mount(name, directory, "tmpfs", flags, "size=64k,mode=0555")
     _mount(None, directory, None, _PRIVATE)
     for file, text in files.items():
+        (directory / file).parent.mkdir(parents=True, exist_ok=True)
+        (directory / file).parent.chmod(0o555)
         (directory / file).write_text(text)
         (directory / file).chmod(0o444)
     _mount(None, directory, None, flags | _REMOUNT | _READ_ONLY, "size=64k,mode=0555")
@@ -192,11 +179,29 @@ def users(directory: Path, covered: Path | None = None) -> list[str]:
     `covered`: another path to the bare directory below a cover. Only programs that use the bare directory count then.
     """
     device = os.stat(covered or directory).st_dev
+    return _programs(lambda link: _leads(link, directory, device, covered))
+
+
+def users_of_device(device: str) -> list[str]:
+    """As `users`, for a whole file system (`Mount.device`). This also finds those in a mount that was detached."""
+    return _programs(lambda link: _device_of(link) == device)
+
+
+def _device_of(link: Path) -> str:
+    """Ask the kernel for what it has cached: the file may be on any file system, also on one that hangs."""
+    answer = libc.buffer(_STATX_BYTES)
+    with suppress(OSError):
+        libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
+        return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
+    return ""
+
+
+def _programs(counts: Callable[[Path], bool]) -> list[str]:
     found: list[str] = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended meanwhile
             links = [process / "cwd", *(process / "fd").iterdir()]
-            if any(_leads(link, directory, device, covered) for link in links):
+            if any(map(counts, links)):
                 found.append(f"{(process / 'comm').read_text().strip()} (pid {process.name})")
     return found[:10]
 

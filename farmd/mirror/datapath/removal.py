@@ -19,7 +19,7 @@ from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import FILE, MirrorConfig, load
-from farmd.mirror.datapath.covers import backing, open_copies, uncover
+from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import mounted_in
@@ -30,6 +30,8 @@ def remove(folder: Path) -> None:
     """Unmount everything of the mirror, then delete `folder`. Raises FarmError, and the mirror is still there."""
     config = load(folder)
     with scoped(lock(folder / "lock")):
+        for path in config.paths:
+            refuse_if_cover_moved(path)  # It would stay on the files, and nothing would remove it later.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)

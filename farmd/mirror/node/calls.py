@@ -13,7 +13,8 @@ from farmd.base.line import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.datapath.kernelmounts import users
+from farmd.mirror.datapath.directories import POINT
+from farmd.mirror.datapath.kernelmounts import top, users, users_of_device
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.disk import refuse_read_only
 from farmd.mirror.node.primary import DRAIN_S, FORCED_DRAIN_S
@@ -78,6 +79,8 @@ class NodeCalls:
             await self._carry_out("swap", {"force": force})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
+        if verb in ("swap", "verify", "diff"):
+            await self._shell.primary.refuse_if_moved()  # The node looks by itself only once a second.
         if verb in ("verify", "diff"):
             shell, repair = self._shell, bool(body.get("repair"))
             connected = shell.peer.control is not None
@@ -171,10 +174,15 @@ class NodeCalls:
         config = self._shell.config
         if not self._shell.primary.is_mounted:
             return
+        step = "Stop them first; with --force their files end with errors"
         for path in config.paths:
             if found := users(path):
-                cause = f"{path} is in use by {', '.join(found)}"
-                raise Refused(verb, cause, "Stop them first; with --force their files end with errors")
+                raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)
+        # After `umount -l` the files of a program have no path here any more.
+        image = self._shell.files.image
+        for device in filter(None, (top(self._shell.folder / POINT).device, image.device() if image else "")):
+            if found := users_of_device(device):
+                raise Refused(verb, f"the mirror's files are in use by {', '.join(found)}", step)
 
 
 _QUESTIONS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}

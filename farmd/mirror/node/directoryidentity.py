@@ -10,6 +10,7 @@ survive reboots and renames. A directory that was restored from a backup has a n
 from __future__ import annotations
 
 import json
+import os
 import struct
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, replace
@@ -19,6 +20,7 @@ from pathlib import Path
 from farmd.base import btrfs, libc
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused
+from farmd.base.handles import scoped
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
@@ -46,10 +48,24 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
     found = [identity(fd) for fd in directories.values()]
     known = _read(path) if holds_copy else []
     for directory, now, before in zip(directories, found, known, strict=False):
-        if replace(now, subvolume=before.subvolume and now.subvolume) != before:
+        if not _is_same(now, before):
             raise _replaced(directory, folder, now, before)
     if found != known:
         replace_file(path, json.dumps([astuple(one)[: 3 if one.subvolume else 2] for one in found]).encode())
+
+
+def is_remembered(folder: Path, directory: Path) -> bool:
+    """Whether the path `directory` leads to a directory that `folder` remembers. Raises FarmError as `check` does."""
+    try:
+        with scoped(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
+            now = identity(fd)
+    except OSError:
+        return False
+    return any(_is_same(now, before) for before in _read(folder / FILE))
+
+
+def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
+    return replace(now, subvolume=before.subvolume and now.subvolume) == before
 
 
 def identity(fd: int) -> DirectoryIdentity:

@@ -30,6 +30,10 @@ class NodeFiles:
         if self.image is not None:
             self.image.drop()
         directories.clear(config, folder)
+        for path in config.paths:
+            # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
+            if path.resolve() != path or not directoryidentity.is_remembered(folder, path):
+                covers.refuse_if_cover_moved(path)
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         if holds_copy and not all(map(covers.is_covered, config.paths)):

@@ -70,7 +70,7 @@ class PrimarySide:
         self._is_touched = False
         """A directory was uncovered, and programs may still work in the bare copy."""
         self._is_moved = False
-        """A folder above a directory was renamed."""
+        """The path of a directory does not lead to this node's copy."""
         self._paired = False
         """The data path sends every change to the peer."""
         self._gate = AckGate.CLOSED
@@ -196,7 +196,7 @@ class PrimarySide:
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
         everything and ends; 2. the programs go on writing to the bare copy, while both copies count as equal.
         """
-        self._refuse_if_moved()
+        await self.refuse_if_moved()
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
         if self._uncovered:
             self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
@@ -214,7 +214,7 @@ class PrimarySide:
             raise
         self._is_touched, self._peer.barred = False, ""
 
-    def _refuse_if_moved(self) -> None:
+    async def refuse_if_moved(self) -> None:
         """While a directory is not at its path, this node cannot serve: it stays out of the mirror, and says why."""
         try:
             covers.refuse_if_moved(self._config, self._folder)
@@ -223,7 +223,10 @@ class PrimarySide:
             self._post(LocalFailure(str(error)))
             raise
         if self._is_moved and self._child is None:
-            directories.clear(self._config, self._folder)  # A primary that stepped down could not find its mounts.
+            # A primary that stepped down could not reach its mounts.
+            if self._image is not None:
+                await asyncio.to_thread(self._image.drop)
+            directories.clear(self._config, self._folder)
         if self._is_moved and not self._is_touched:
             self._peer.barred = ""
         self._is_moved = False

@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The kernel's table of mounts, and where a path really leads. This asks no file system, so a dead one cannot block it.
+
+The table also lists mounts that no path leads to any more, because somebody has mounted over a folder above them.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Mount(NamedTuple):
+    """What is mounted at a path, as this process sees it. The texts are empty if nothing is mounted."""
+
+    kind: str = ""
+    source: str = ""
+    device: str = ""
+    """Device number of the file system, as `0:55`. It is the same in every mount namespace."""
+
+
+class Spot(NamedTuple):
+    """A directory, whatever paths lead to it: its file system, and its path from the root of that."""
+
+    device: str
+    inside: Path
+
+
+class MountEntry(NamedTuple):
+    """One line of the table. `parent`: the number of the mount that this one is on. `root`: as `Spot.inside`."""
+
+    number: int
+    parent: int
+    path: Path
+    root: Path
+    mount: Mount
+
+    def spot(self, path: Path) -> Spot:
+        """The directory that this mount has at `path`, which is its own path or one below it."""
+        return Spot(self.mount.device, self.root / path.relative_to(self.path))
+
+
+class MountTable:
+    """The mounts of this process at one moment. `entries` has the latest mount last."""
+
+    def __init__(self) -> None:
+        self.entries = [_entry(line.split()) for line in Path("/proc/self/mountinfo").read_bytes().splitlines()]
+        self._by_number = {each.number: each for each in self.entries}
+
+    def way_to(self, path: Path) -> list[MountEntry]:
+        """The mounts that a program passes on its way to `path`, in that order. Symbolic links are not followed."""
+        way: list[MountEntry] = []
+        for folder in (*reversed(path.parents), path):
+            here = [each for each in self.entries if each.path == folder]
+            while (found := self._next(here, way[-1] if way else None)) is not None:
+                here.remove(found)
+                way.append(found)
+                if folder == folder.parent:
+                    break  # A mount over "/" does not change the root of a process.
+        return way
+
+    def _next(self, here: list[MountEntry], last: MountEntry | None) -> MountEntry | None:
+        if last is None:
+            return next((each for each in here if self._parent(each) is None), None)
+        return next((each for each in here if each.parent == last.number), None)
+
+    def _parent(self, entry: MountEntry) -> MountEntry | None:
+        return self._by_number.get(entry.parent) if entry.parent != entry.number else None
+
+    def layers(self, path: Path) -> list[MountEntry]:
+        """The mounts at `path`, the uppermost last; without those that a mount over a folder above it hides."""
+        return [each for each in self.way_to(path) if each.path == path]
+
+    def spot(self, path: Path) -> Spot | None:
+        """The directory that `path` leads to. None: its mount is outside the root of this process."""
+        way = self.way_to(path)
+        return way[-1].spot(path) if way else None
+
+    def spot_below(self, entry: MountEntry) -> Spot | None:
+        """The directory that `entry` is mounted on. None: as for `spot`."""
+        parent = self._parent(entry)
+        return parent.spot(entry.path) if parent and entry.path.is_relative_to(parent.path) else None
+
+    def hidden_by(self, entry: MountEntry) -> Path | None:
+        """The folder above `entry` that somebody has mounted over; None if the path of `entry` leads to it."""
+        way = self.way_to(entry.path)
+        if entry in way:
+            return None
+        carriers: list[MountEntry] = []
+        below = self._parent(entry)
+        while below is not None and below not in carriers:
+            carriers.append(below)
+            below = self._parent(below)
+        return next((each.path for each in way if each not in carriers), None)
+
+
+def _entry(fields: list[bytes]) -> MountEntry:
+    root, path = (Path(os.fsdecode(each.decode("unicode_escape").encode("latin-1"))) for each in fields[3:5])
+    kind, source = fields[fields.index(b"-") + 1 :][:2]
+    mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
+    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount)
