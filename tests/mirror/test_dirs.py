@@ -164,7 +164,7 @@ def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
         one.ctl("demote")
         subprocess.run(["umount", "-l", str(place)], check=True)  # its cover
         place.rename(away)
-        said = str(one.ctl("promote", code=1)["stderr"])
+        said = str(one.ctl("promote", code=8)["stderr"])
         assert str(place) in said
         assert _mounted(one)[0] is False
         away.rename(place)
