@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.accepting import BACKLOG, Acceptor
-from farmd.base.errors import FarmError
+from farmd.base.errors import BadRequest, FarmError, reason
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
 from farmd.mirror.connection.keys import Keys, check_name, node_name
@@ -132,6 +132,16 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
             server.hang_up()
 
 
+def _usable_keys(folder: Path) -> Keys:
+    """The keys in `folder`. Raises BadRequest if TLS cannot use them."""
+    try:
+        Keys(folder).server()
+    except OSError as error:
+        step = "Give the folder `witness` of `farmctl mirror keygen`, with ca.pem, node.pem and node.key in it"
+        raise BadRequest(f"keys in {folder}", f"they cannot be used ({reason(error)})", step) from error
+    return Keys(folder)
+
+
 def main() -> None:
     """Run until a signal ends the process."""
     parser = argparse.ArgumentParser("farmd.registers.server", description="Keeps the registers of mirrors.")
@@ -140,9 +150,13 @@ def main() -> None:
     parser.add_argument("--keys", required=True, type=Path)
     parser.add_argument("--alone", action="store_true", help="this server decides alone, as a mirror's witness")
     arguments = parser.parse_args()
-    server = RegisterServer(VoterDisk(arguments.folder, ALONE if arguments.alone else None), only_nodes=arguments.alone)
-    with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(_run(address(arguments.listen), server, Keys(arguments.keys)))
+    try:
+        keys = _usable_keys(arguments.keys)
+        disk = VoterDisk(arguments.folder, ALONE if arguments.alone else None)
+        with contextlib.suppress(KeyboardInterrupt):
+            asyncio.run(_run(address(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))
+    except (FarmError, OSError) as error:
+        sys.exit(f"registers: {error}")
 
 
 if __name__ == "__main__":

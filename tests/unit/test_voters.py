@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -271,3 +273,13 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     asyncio.run(keeper.go_on_alone())
     assert ended == [True]
     assert store.roll() == alone
+
+
+def test_a_witness_with_the_wrong_folder_of_keys_says_which_one_it_needs(tmp_path: Path) -> None:
+    words = ["--listen", "127.0.0.1:7901", "--folder", str(tmp_path / "registers"), "--keys", str(tmp_path), "--alone"]
+    command = [sys.executable, "-m", "farmd.registers.server", *words]
+
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+
+    assert (ended.returncode, len(ended.stderr.splitlines())) == (1, 1)
+    assert "Give the folder `witness`" in ended.stderr
