@@ -295,6 +295,12 @@ def verify(
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
         cause = f"{result['differences']} files differ, {errors} could not be compared"
+        if bad := result.get("disk_errors"):
+            step = (
+                f"Do not resync: the other node may have the only good copy. Go there with `farmctl mirror swap {name}`"
+                ", see `dmesg` here, and then run `verify --repair` there"
+            )
+            raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
         raise Unhealthy(f"mirror {name}", cause, "Run it with --repair, or `farmctl mirror resync` on the primary")
 
 

@@ -13,11 +13,11 @@ from typing import Any
 from farmd.base.errors import FarmError, KernelError, TimedOut
 from farmd.base.tasks import Tasks
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_suspended
+from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_suspended, disk_errors
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
-from farmd.mirror.resync.checksum import Difference, PassMode, Reads
+from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.resync.second_look import look_again
 
 _NAMES_SHOWN = 500
@@ -113,7 +113,8 @@ class Comparisons:
                 # The repair was cut. No log names the files that are half repaired, so everything must be compared.
                 self._post(on.Ordered(ResyncOrder()))
         result = self._outcome(counters, found) | {"repaired": order.repair}
-        self._post(on.VerifyEnded(order.session, 0 if order.repair else result["differences"]))
+        not_compared = counters["errors"] + counters["files_changing"]
+        self._post(on.VerifyEnded(order.session, 0 if order.repair else result["differences"], not_compared))
         return result
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:
@@ -134,7 +135,9 @@ class Comparisons:
                 if look == _LOOKS or self._repair_is_open:
                     raise
                 await asyncio.sleep(look)  # applications go on meanwhile
-        counters |= {"errors": again["errors"], "files_changing": again["files_changing"]}
+        for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
+            paths = [one.path for one in found if one.kind is kind]
+            counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # the engine may report a name twice
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
@@ -179,5 +182,6 @@ class Comparisons:
             "counters": counters,
             "findings": names,
             "differences": sum(one.kind not in NOT_COMPARED for one in found),
+            "disk_errors": len(disk_errors(found)),
             "equal": not found and not counters["errors"],
         }

@@ -10,6 +10,7 @@ attached: every later change goes to both nodes.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import random
@@ -42,6 +43,10 @@ READ_FACTOR = 8
 """A throttled pass may read this many bytes for each byte that it may send: reading disturbs applications less."""
 _PATH_SHOWN = 200
 NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
+
+
+class SourceUnreadable(FarmError):
+    """The primary's disk answers EIO for some files, so no resync can end."""
 
 
 @dataclass(slots=True)
@@ -187,6 +192,14 @@ class Resync:
         except TimeoutError as error:
             cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be suspended"
             raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends") from error
+        if bad := disk_errors(found):
+            first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
+            cause = f"the primary's disk cannot read {len(bad)} names (input/output error), the first is {first}"
+            step = (
+                "Do not remove them: the other node may have the only good copy. To go on with that, `farmctl mirror "
+                "stop` on the primary, then `farmctl mirror promote` on the other node, which says what would be lost"
+            )
+            raise SourceUnreadable("resync", cause, step)
         if counters["errors"] or counters["files_changing"]:
             cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
             for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
@@ -267,6 +280,11 @@ class Resync:
             raise
         finally:
             self._answers.pop(token).cancel()
+
+
+def disk_errors(found: list[Difference]) -> list[bytes]:
+    """The paths for which the primary's disk has answered EIO, each once."""
+    return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error == errno.EIO})
 
 
 def _said_by_peer(cause: str) -> PeerError:

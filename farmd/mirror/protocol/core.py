@@ -126,7 +126,8 @@ class MirrorCore:
             case ServingEnded():
                 resigning.on_serving_ended(state)
             case VerifyEnded():
-                state.tell(News.VERIFIED, _verdict(event.differences), differences=event.differences)
+                counts = {"differences": event.differences, "not_compared": event.not_compared}
+                state.tell(News.VERIFIED, _verdict(event), **counts)
             case LocalFailure():
                 self._on_failure(event.cause)
             case PeerSlow():
@@ -325,5 +326,8 @@ class MirrorCore:
         return sorted(out, key=lambda command: isinstance(command, StopNode))
 
 
-def _verdict(differences: int) -> str:
-    return "both copies are equal" if not differences else f"{differences} blocks or names differ"
+def _verdict(ended: VerifyEnded) -> str:
+    differ = f"{ended.differences} blocks or names differ"
+    if ended.not_compared:
+        return f"{ended.not_compared} names could not be compared; of the others, {differ}"
+    return differ if ended.differences else "both copies are equal"

@@ -94,6 +94,8 @@ class VerifyEnded:
 
     session: int
     differences: int
+    not_compared: int = 0
+    """Names of which nobody knows whether they differ."""
 
 
 @dataclass(frozen=True, slots=True)
