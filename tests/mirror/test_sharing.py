@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import mmap
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -18,10 +20,13 @@ from farmd.base.errors import Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.host import datafolders
+from farmd.mirror.datapath.covers import BACKING, backing
 from farmd.mirror.datapath.directories import refuse_subvolumes
 from farmd.mirror.node import directoryidentity
 from farmd.mirror.node.clone import DirectoryClone
-from farmd.mirror.node.snapshot import share_tree
+from farmd.mirror.node.snapshot import CopySnapshot, share_tree
+from farmd.mirror.protocol.record import MirrorRecord
+from farmd.model.nodes import NodeId
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.power import Disk
 from tests.mirror.test_disks import write
@@ -74,27 +79,157 @@ def _btrfs(tmp_path: Path) -> Iterator[Path]:
         disk.unmount()
 
 
+def cut_a_resync(nodes: TwoNodes) -> dict[str, bytes]:
+    """Lose node 1 while it overwrites the copy of node 2. Returns the files that this copy had before."""
+    one, two = nodes.nodes
+    begin(nodes)
+    files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
+    for name, data in files.items():
+        write(one.data / name, data)
+    two.kill()
+    one.wait("alone", lambda status: status["gate"] == "alone")
+    for name in files:
+        write(one.data / name, os.urandom(1 << 20))
+    (one.data / "new").write_text("behind it")
+    two.ctl("start")
+    two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"], 20)
+    until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
+    one.kill()
+    two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
+    return files
+
+
+def fill(folder: Path) -> None:
+    """Take all room of the disk that `folder` is on."""
+    with (folder / "ballast").open("wb", buffering=0) as ballast:
+        for step in (1 << 20, 1 << 16):
+            with suppress(OSError):
+                while True:
+                    os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, step)
+
+
+def snapshot_events(node: MirrorNode) -> list[str]:
+    return [event["text"] for event in node.api().mirror("m").data["events"] if event["type"] == "mirror.snapshot-lost"]
+
+
 @pytest.mark.parametrize("disk", [Xfs, Btrfs, Subvolume])
 def test_the_last_whole_state_is_there_until_a_resync_has_ended(disk: type[Disk]) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
-        files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
-        for name, data in files.items():
-            write(one.data / name, data)
-        two.kill()
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        for name in files:
-            write(one.data / name, os.urandom(1 << 20))
-        (one.data / "new").write_text("behind it")
-        two.ctl("start")
-        two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"], 20)
-        until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
-        one.kill()
-        two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
+        two = nodes.two
+        files = cut_a_resync(nodes)
         assert "half-synced" in two.refused("promote")
         two.ctl("promote", "--accept", "stale")
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files
+
+
+@pytest.mark.parametrize("harm", ["rm -r $0/*", "rm -r $0", "printf x | dd of=$0/table3 conv=notrunc"])
+def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> None:
+    with TwoNodes("eds", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        two = nodes.two
+        cut_a_resync(nodes)
+        mixture = {path.name: path.read_bytes() for path in two.data.iterdir()}
+
+        run("sh", "-c", harm, two.home / ".data.farmd-whole")
+
+        status = two.wait("without a snapshot", lambda status: not status["can_go_back"], 10)
+        assert "is kept" not in status["why"]
+        assert ".data.farmd-whole" in status["why"]
+        assert len(snapshot_events(two)) >= 1
+        assert "--accept inconsistent" in two.refused("promote", "--accept", "stale")
+        assert {path.name: path.read_bytes() for path in two.data.iterdir()} == mixture
+
+
+def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(btrfs: Path) -> None:
+    directory, folder, outside = Directory(str(btrfs / "data")), btrfs.parent / "m", btrfs.parent / "outside"
+    data = btrfs / "data"
+    for each in (folder / "records", backing(folder, directory).parent, data / "folder", outside):
+        each.mkdir(parents=True, exist_ok=True)
+    backing(folder, directory).symlink_to(data)
+    config = MirrorConfig("m", "ab" * 16, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800")
+    for name in ("table", "folder/file"):
+        write(data / name, os.urandom(8 << 20))
+    write(outside / "file", b"not the mirror's")
+    run("cp", "-a", data, btrfs / "expected")
+
+    async def there_and_back() -> None:
+        snapshot = CopySnapshot(folder, config)
+        await snapshot.make(MirrorRecord(bytes(16), NodeId(1), uptodate=True))
+        await snapshot.make(None)
+        write(data / "table", b"new")
+        shutil.rmtree(data / "folder")
+        (data / "folder").symlink_to(outside)
+        fill(btrfs)
+        assert await snapshot.restore() is not None
+
+    asyncio.run(there_and_back())
+    assert differences(btrfs / "expected", data) == []
+    assert (outside / "file").read_bytes() == b"not the mirror's"
+
+
+@pytest.mark.parametrize("disk", [Xfs, Btrfs])
+def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]) -> None:
+    with TwoNodes("egu", disks=DISKS, disk=disk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        for number in range(6):
+            write(one.data / f"table{number}", os.urandom(44 << 20))
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        for number in range(6):
+            write(one.data / f"table{number}", os.urandom(44 << 20))
+        two.ctl("start")
+        until("it is given up", lambda: any("to make room" in text for text in snapshot_events(two)))
+        equal(nodes)
+
+
+def test_people_are_told_why_no_snapshot_could_be_made() -> None:
+    """On Btrfs a file with checksums shares no blocks with a file without them."""
+    with TwoNodes("ens", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "table", os.urandom(8 << 20))
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        write(one.data / "table", os.urandom(8 << 20))
+        run("mount", "-o", "remount,nodatasum", two.home)
+        two.ctl("start")
+        two.wait("told why", lambda status: "cp: failed to clone" in status["why"], 20)
+        assert ["Invalid argument" in text for text in snapshot_events(two)] == [True]
+
+
+def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
+    """Btrfs answers EIO for a block with a wrong checksum."""
+    with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        right = os.urandom(1 << 20)
+        write(one.data / "table", right)
+        run("sync", "-f", one.home)
+        assert one.disk is not None
+        with one.disk.image.open("r+b") as image, mmap.mmap(image.fileno(), 0) as blocks:
+            at = blocks.find(right[8192:8256])
+            blocks[at : at + 6] = b"rotten"
+            blocks.flush()
+        with scoped(os.open(one.state / "m" / BACKING / "table", os.O_RDONLY)) as fd:
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+            with pytest.raises(OSError, match="Input/output"):
+                os.pread(fd, 4096, 8192)
+
+        said = one.ctl("verify", code=3)["stderr"]
+
+        assert "0 files differ, 1 could not be compared" in said
+        assert "`farmctl mirror swap m`" in said
+        verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
+        assert verdicts == ["1 names could not be compared; of the others, 0 blocks or names differ"]
+
+        one.ctl("resync", "--no-wait")
+        one.wait("failed", lambda status: "Do not remove them" in status["trouble"], 20)
+        one.wait("leaving the other copy alone", lambda status: "is left as it was" in status["why"], 20)
+        two.wait("whole again", lambda status: status["uptodate"], 20)
+        one.ctl("stop")
+        two.wait("alone", lambda status: not status["peer"]["connected"])
+        two.ctl("promote", "--accept", "stale")
+        assert (two.data / "table").read_bytes() == right
 
 
 @pytest.mark.parametrize("disk", [Btrfs, Subvolume])
@@ -131,9 +266,7 @@ def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
     """Btrfs counts the room that it keeps for names as free."""
     with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
         begin(nodes)
-        with suppress(OSError), (nodes.two.home / "ballast").open("wb", buffering=0) as ballast:
-            while True:
-                os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, 1 << 20)
+        fill(nodes.two.home)
         assert nodes.two.wait("full", lambda status: status["full"], 10)["uptodate"]
         (nodes.two.home / "ballast").unlink()
         nodes.two.wait("with room", lambda status: not status["full"])

@@ -117,6 +117,8 @@ class NodeCalls:
         is_first = shell.core.record.is_blank and order.accept is not Accept.NOTHING and not shell.secondary.receiving
         if shell.config.image_bytes and is_first:
             await self._pack()
+        if shell.core.record.half_synced:
+            await shell.snapshot.check()
         order = replace(order, has_whole_state=shell.can_go_back)
         if order.accept is Accept.STALE and order.has_whole_state:
             await shell.restore_snapshot()

@@ -19,6 +19,7 @@ An announcement of the kind `bulk` is for a pass of the checksum engine. Its fie
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import socket
@@ -271,8 +272,14 @@ class SecondarySide:
             self.progress = None
         if "error" in answer:
             _log.warning("a pass or resync ended early: %s", answer["error"])
+            self._make_room_if_full(answer["error"])
         self._say(answer)
         return answer
+
+    def _make_room_if_full(self, error: str) -> None:
+        """The child tells its errors only as texts."""
+        if any(os.strerror(code) in error for code in (errno.ENOSPC, errno.EDQUOT)):
+            self._snapshot.make_room()
 
     def _end_outcomes(self, cause: str) -> None:
         for outcome in self._outcomes.values():
@@ -326,6 +333,7 @@ class SecondarySide:
             case "ended" | "gone" if child is self._child:
                 self._end_outcomes("the receiving process ended")
                 why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
+                self._make_room_if_full(why)
                 # Do not drop the peer at once. A primary that resigns also ends the stream, and its `Resigned` may come
                 # later if its disk hangs.
                 asyncio.get_running_loop().call_later(self._config.peer_timeout_s, self._stream_ended, child, why)

@@ -41,7 +41,7 @@ from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.promotion_times import PromotionTimes
-from farmd.mirror.node.resync import Resync
+from farmd.mirror.node.resync import Resync, SourceUnreadable
 from farmd.mirror.node.secondary import SecondarySide
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.throttle import Throttle
@@ -92,6 +92,7 @@ class Shell:
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
+        self.snapshot.on_lost = lambda why: self._tell(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
         self._children = children = SpareChild(root, files.lock, files.records)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
@@ -315,6 +316,8 @@ class Shell:
         except (OSError, TimeoutError, FarmError) as error:
             self.trouble = f"the resync failed: {error}"
             _log.warning("%s", self.trouble)
+            if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
+                self.post(on.DiskFailed(error.cause))
             await asyncio.sleep(_RETRY_S)
             self.peer.drop(self.trouble)
 

@@ -5,21 +5,26 @@ If the primary is lost during the resync, `promote --accept stale` takes the cop
 lies beside the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When the snapshot is durable,
 the node writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks (XFS,
 Btrfs), and a directory that is not itself a mount point.
+
+People can change or remove the snapshot like any folder. So the node keeps its fingerprint in `FOLDER/whole.sum`, and
+takes the copy back only to a snapshot that still has this fingerprint.
 """
 
 from __future__ import annotations
 
 import asyncio
 import fcntl
-import logging
+import hashlib
+import itertools
 import os
 import shutil
 import socket
 import stat
 import subprocess
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from farmd.base import btrfs
@@ -34,12 +39,13 @@ from farmd.mirror.node.disk import RECORDS
 from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
-_log = logging.getLogger(__name__)
 FICLONE = 0x40049409
 _WHOLE = "whole"
 _WAIT_S = 2.0
 """Seconds that the node's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
+_REST = 20
+"""After a look at the snapshot, `look` rests for this many times as long as the look took."""
 
 
 class CopySnapshot:
@@ -50,12 +56,19 @@ class CopySnapshot:
         self._path = folder / "whole"
         self.before = folder / RECORDS / "before"
         """This file holds the record that the copy had before the resync. It is emptied before anything changes."""
+        self._fingerprint = folder / "whole.sum"
         self._work: asyncio.Task[None] | None = None
+        self._next_look_s = 0.0
+        self._is_damaged = False
+        self.lost = ""
+        """Why this resync has no usable snapshot although files can share blocks here; else empty."""
+        self.on_lost: Callable[[str], None] = lambda _: None
+        """Called with each new reason in `lost`."""
 
     @property
     def record(self) -> MirrorRecord | None:
-        """The record that belongs to the snapshot; None if there is none."""
-        return _read(self._path)
+        """The record that belongs to the snapshot; None if there is none, or the last look found it damaged."""
+        return None if self._is_damaged else _read(self._path)
 
     @property
     def untouched_record(self) -> MirrorRecord | None:
@@ -78,6 +91,7 @@ class CopySnapshot:
         if not record.uptodate:
             return
         self.begin_change()
+        self.lost = ""
         if self._path.exists():
             self._path.unlink()
             sync_folder(self._folder)
@@ -96,26 +110,50 @@ class CopySnapshot:
             await asyncio.wait({self._work}, timeout=_WAIT_S)
         return self._work is None or self._work.done()
 
+    async def look(self) -> None:
+        """For the status: see whether the snapshot is as it was made. A big snapshot is not looked at every time."""
+        is_idle = self._work is None or self._work.done()
+        if is_idle and time.monotonic() >= self._next_look_s:
+            await self.check()
+
+    async def check(self) -> None:
+        """See now whether the snapshot is as it was made. `record` tells the result."""
+        if self._path.exists():
+            await asyncio.wait({self._begin(self._check)})
+
+    def make_room(self) -> None:
+        """A resync has found the disk full. Give the snapshot up, because it holds all blocks that were replaced."""
+        if self._path.exists():
+            self._begin(self._give_up)
+
     async def restore(self) -> MirrorRecord | None:
         """Take the copy back to its snapshot. Returns its record; None without a snapshot. Raises FarmError."""
         record = self.record
         if record is not None:
-            self._begin(self._restore)
-            assert self._work is not None
-            await asyncio.shield(self._work)
+            await asyncio.shield(self._begin(self._restore))
         return record
 
     # ---- work in threads, one after the other ----
 
-    def _begin(self, act: Callable[[], None]) -> None:
+    def _begin(self, act: Callable[[], None]) -> asyncio.Task[None]:
         before = self._work
 
         async def work() -> None:
             if before is not None:
                 await asyncio.wait({before})
-            await asyncio.to_thread(act)
+            told = self.lost
+            try:
+                await asyncio.to_thread(act)
+            finally:
+                if self.lost not in ("", told):
+                    self.on_lost(self.lost)
 
         self._work = asyncio.create_task(work())
+        return self._work
+
+    @property
+    def _places(self) -> list[Path]:
+        return [beside(each, _WHOLE) for each in self._config.directories]
 
     def _make(self, record: MirrorRecord) -> None:
         self._remove()
@@ -125,18 +163,97 @@ class CopySnapshot:
                     self._remove()
                     return
                 share_tree(backing(self._folder, each), beside(each, _WHOLE))
+            replace_file(self._fingerprint, _fingerprint(self._places))
             replace_file(self._path, encode_slot(record, 0))
-        except (OSError, subprocess.CalledProcessError) as error:
-            _log.warning("the last whole state of this copy cannot be kept: %s", error)
+        except OSError as error:
             self._remove()
+            self.lost = f"no snapshot of its last whole state could be made ({error})"
+
+    def _check(self) -> None:
+        began = time.monotonic()
+        try:
+            is_same = _fingerprint(self._places) == self._fingerprint.read_bytes()
+            damage = "" if is_same else "was changed by somebody"
+        except OSError as error:
+            damage = f"cannot be read ({error.strerror})"
+        self._next_look_s = began + (1 + _REST) * (time.monotonic() - began)
+        if self._path.exists():  # else it was removed on purpose meanwhile
+            # What is left of a damaged snapshot stays until the resync ends: people may want to rescue files from it.
+            self._is_damaged = bool(damage)
+            self.lost = damage and f"the snapshot of its last whole state in {self._shown} {damage}"
+
+    @property
+    def _shown(self) -> str:
+        return ", ".join(map(str, self._places))
+
+    def _give_up(self) -> None:
+        if self._path.exists():
+            self._remove()
+            self.lost = f"the snapshot of its last whole state in {self._shown} was removed to make room for the resync"
 
     def _remove(self) -> None:
-        for each in self._config.directories:
-            shutil.rmtree(beside(each, _WHOLE), ignore_errors=True)
+        with suppress(FileNotFoundError):
+            self._path.unlink()
+            sync_folder(self._folder)
+        self._fingerprint.unlink(missing_ok=True)
+        self._is_damaged, self.lost = False, ""
+        for place in self._places:
+            shutil.rmtree(place, ignore_errors=True)
 
     def _restore(self) -> None:
+        self._refuse_if_damaged()
         for each in self._config.directories:
-            _make_equal(beside(each, _WHOLE), backing(self._folder, each), each.exclude)
+            source, target = beside(each, _WHOLE), backing(self._folder, each)
+            try:
+                _clear_names(source, target)
+                share_tree(source, target, or_copy=True)
+            except OSError as error:
+                cause = f"it cannot be taken back to its snapshot ({error})"
+                raise FarmError(each.path, cause, "Mend that, then promote again: the snapshot is kept") from error
+            _make_equal(source, target, each.exclude)
+        self._refuse_if_damaged()  # somebody may have changed it while it was read
+
+    def _refuse_if_damaged(self) -> None:
+        self._check()
+        if self.record is None:
+            cause = f"this copy cannot be taken back: {self.lost or 'its snapshot is gone'}"
+            raise FarmError("promote", cause, "Start the other node, and let the resync end")
+
+
+def _walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """Every name below `root`, always in the same order, a folder before what is in it. Raises OSError."""
+    folders = [""]
+    while folders:
+        folder = folders.pop()
+        for name in sorted(os.listdir(root / folder)):
+            path = os.path.join(folder, name)
+            about = os.lstat(os.path.join(root, path))
+            yield path, about
+            if stat.S_ISDIR(about.st_mode):
+                folders.append(path)
+
+
+def _fingerprint(places: list[Path]) -> bytes:
+    """A digest of all names in `places`. Reads no contents: every change of a file sets its ctime. Raises OSError."""
+    digest = hashlib.blake2b()
+    for place in places:
+        for path, about in itertools.chain([("", place.lstat())], _walk(place)):
+            facts = about.st_ino, about.st_mode, about.st_size, about.st_mtime_ns, about.st_ctime_ns
+            digest.update(os.fsencode(f"{path}\0{facts}"))
+    return digest.digest()
+
+
+def _clear_names(source: Path, target: Path) -> None:
+    """Remove from `target` each name that `source` has, unless it is a folder in both. Raises OSError.
+
+    A symbolic link in the place of a folder goes before the names below it, so nothing outside `target` is touched.
+    """
+    for path, about in _walk(source):
+        with suppress(FileNotFoundError):
+            if not stat.S_ISDIR((target / path).lstat().st_mode):
+                (target / path).unlink()
+            elif not stat.S_ISDIR(about.st_mode):
+                shutil.rmtree(target / path)
 
 
 def _read(path: Path) -> MirrorRecord | None:
@@ -166,31 +283,36 @@ def can_share(place: Path) -> bool:
         two.unlink(missing_ok=True)
 
 
-def share_tree(source: Path, place: Path) -> None:
-    """Fill the empty folder `place` with files that share the blocks of those in `source`. Durable on return.
+def share_tree(source: Path, place: Path, *, or_copy: bool = False) -> None:
+    """Give the folder `place` files that share the blocks of those in `source`. Durable on return.
 
-    Raises OSError or CalledProcessError.
+    `place` must have none of these names yet, except folders. `or_copy`: copy a file that cannot share its blocks.
+    Raises OSError, with the reason that cp gave.
     """
     with scoped(os.open(place, os.O_RDONLY | os.O_DIRECTORY)) as fd:
         if btrfs.has(fd):
-            _prepare_files(source, place, btrfs.is_in_place(fd))
-        subprocess.run(["cp", "-a", "--reflink=always", f"{source}/.", place], check=True, capture_output=True)
+            _prepare_files(source, place)
+        command = ["cp", "-a", "--reflink=auto" if or_copy else "--reflink=always", f"{source}/.", f"{place}/"]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, errors="replace")
+        if done.returncode:
+            raise OSError(done.stderr.partition("\n")[0] or f"cp ended with {done.returncode}")
         sync_file_system(fd)
 
 
-def _prepare_files(source: Path, place: Path, usual: bool) -> None:
-    """On Btrfs cp does not copy `chattr +C`. So make those files empty that differ from what is `usual` in `place`."""
-    for folder, _, names in os.walk(source):
-        for path in (Path(folder, name) for name in names):
-            if not stat.S_ISREG(path.lstat().st_mode):
-                continue
-            with scoped(os.open(path, os.O_RDONLY | os.O_NOFOLLOW)) as old:
-                if btrfs.is_in_place(old) == usual:
-                    continue
-            target = place / path.relative_to(source)
-            target.parent.mkdir(parents=True, exist_ok=True)
+def _prepare_files(source: Path, place: Path) -> None:
+    """On Btrfs cp does not copy `chattr +C`. So make those files empty that would inherit the wrong flag in `place`."""
+    for path, about in _walk(source):
+        target = place / path
+        if stat.S_ISDIR(about.st_mode):
+            target.mkdir(mode=0o700, exist_ok=True)
+        elif stat.S_ISREG(about.st_mode) and (wanted := _is_in_place(source / path)) != _is_in_place(target.parent):
             with scoped(os.open(target, os.O_WRONLY | os.O_CREAT, 0o600)) as new:
-                btrfs.set_in_place(new, not usual)
+                btrfs.set_in_place(new, wanted)
+
+
+def _is_in_place(path: Path) -> bool:
+    with scoped(os.open(path, os.O_RDONLY)) as fd:
+        return btrfs.is_in_place(fd)
 
 
 def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:

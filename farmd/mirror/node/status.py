@@ -18,6 +18,7 @@ from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
+_LOOK_S = 0.2
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
 """If the newest generation began for one of these causes, the peer was never in sync with it.
 
@@ -27,6 +28,9 @@ Had the peer been in sync and then been lost, the primary would have begun a new
 
 async def node_status(shell: Shell) -> dict[str, Any]:
     """What `farmctl mirror status` shows."""
+    with suppress(TimeoutError):  # A long look goes on, and a later status shows its result.
+        async with asyncio.timeout(_LOOK_S):
+            await shell.snapshot.look()
     status, config = shell.core.status(), shell.config
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
@@ -100,7 +104,8 @@ def _snapshot(shell: Shell, phase: MirrorPhase) -> str:
         return f"; its last whole state ({kept.generation}) is kept: promote --accept stale takes it back"
     if shell.snapshot.untouched_record is not None:
         return "; nothing has changed here yet, so this copy is still whole"
-    return "; until that ends there is only one whole copy" if phase is MirrorPhase.TARGET else ""
+    only_one = "; until that ends there is only one whole copy" if phase is MirrorPhase.TARGET else ""
+    return only_one + (f"; {shell.snapshot.lost}" if shell.snapshot.lost else "")
 
 
 def _mounted(shell: Shell) -> dict[str, str]:

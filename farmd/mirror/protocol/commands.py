@@ -181,6 +181,7 @@ class News(StrEnum):
     MOUNTED_AGAIN = "mirror.mounted-again"
     DISK_FAILED = "mirror.disk-failed"
     DISK_FULL = "mirror.disk-full"
+    SNAPSHOT_LOST = "mirror.snapshot-lost"
     PEER_SLOW = "mirror.peer-slow"
 
 
