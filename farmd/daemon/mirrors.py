@@ -239,7 +239,7 @@ class Mirrors(Part):
             await asyncio.sleep(_LOOK_S)
         if (folder / FILE).exists():
             for path in config.paths:
-                refuse_if_cover_moved(path)  # If that was the reason, name it here and not only in the journal.
+                refuse_if_cover_moved(folder, path)  # If that was the reason, name it here and not only in the journal.
             raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         self._tell("mirror.removed", text, {"mirror": name})

@@ -300,7 +300,8 @@ def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
         assert (place / "table").read_text() == "rows"
 
 
-def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle() -> None:
+@pytest.mark.parametrize("order", ["start", "remove"])
+def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(order: str) -> None:
     with TwoNodes("mcl", second="tmpfs", below="pg") as nodes:
         two = nodes.two
         begin(nodes)
@@ -311,9 +312,10 @@ def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(
         two.places["wal"].mkdir(parents=True)
         _cover(two)
         subprocess.run(["mount", "--bind", str(aside), str(disk)], check=True)
-        two.ctl("start")
-        assert [each.name for each in two.places["wal"].iterdir()] == [NOTICE]
-        equal(nodes)
+        two.ctl(order)
+        assert (two.places["wal"] / NOTICE).exists() == (order == "start")
+        if order == "start":
+            equal(nodes)
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")])

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.mirror.datapath import packing
 from farmd.mirror.datapath.image import FILE
 from farmd.mirror.datapath.packing import pack, refuse_half_removed, unpack
@@ -132,3 +132,20 @@ def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
     with pytest.raises(Refused, match="Make room"):
         unpack(bare, folder)
     assert os.listdir(bare) == [FILE]
+
+
+def test_attributes_for_which_an_image_has_no_room_are_not_lost(tmp_path: Path) -> None:
+    """An ext4 holds some 4 KiB of them for a file. tmpfs, XFS and Btrfs hold more."""
+    disk, value = tmp_path / "disk", bytes(20_000)
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64M", "tmpfs", disk], check=True)
+    try:
+        for name in ("data", "folder"):
+            (disk / name).mkdir()
+        (disk / "data/file").touch()
+        os.setxattr(disk / "data/file", "trusted.large", value)
+        with pytest.raises(FarmError, match="attribute"):
+            pack(disk / "data", SIZE, disk / "folder")
+        assert os.getxattr(disk / "data/file", "trusted.large") == value
+    finally:
+        subprocess.run(["umount", "-l", disk], check=True)

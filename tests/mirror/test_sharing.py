@@ -20,9 +20,9 @@ from farmd.base.errors import Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.host import datafolders
+from farmd.mirror.datapath import directoryidentity
 from farmd.mirror.datapath.covers import BACKING, backing
 from farmd.mirror.datapath.directories import refuse_subvolumes
-from farmd.mirror.node import directoryidentity
 from farmd.mirror.node.clone import DirectoryClone
 from farmd.mirror.node.snapshot import CopySnapshot, share_tree
 from farmd.mirror.protocol.record import MirrorRecord

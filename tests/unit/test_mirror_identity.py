@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError, Refused
-from farmd.mirror.node.directoryidentity import FILE, check, identity
+from farmd.mirror.datapath.directoryidentity import FILE, check, identity
 
 
 @pytest.fixture

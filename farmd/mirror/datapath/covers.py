@@ -28,6 +28,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.mirror.datapath import directoryidentity
 from farmd.mirror.datapath.kernelmounts import (
     FILE_SYSTEM,
     bind,
@@ -143,8 +144,10 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
             raise _moved(table, path)
 
 
-def refuse_if_cover_moved(path: Path) -> None:
+def refuse_if_cover_moved(folder: Path, path: Path) -> None:
     """As `refuse_if_moved`, while the node does not run. Then only the cover tells where the copy is."""
+    if path.resolve() == path and directoryidentity.is_remembered(folder, path):
+        return  # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
     table = MountTable()
     own = _covers_for(table, path)
     if not own or any(_is_cover(layer.mount) for layer in table.layers(path)):
@@ -168,9 +171,7 @@ def _moved(table: MountTable, path: Path) -> Refused:
     if here:
         over = table.hidden_by(here[-1]) or path
         cause = f"something else was mounted over {over}, so what programs write there is not replicated"
-        step = (
-            f"Stop them, save what they wrote there, and run `umount {over}`. This node's copy is below it, unchanged"
-        )
+        step = f"Stop them, save what they wrote there, and run `umount {over}`. What lies below it is unchanged"
     elif own:
         cause = f"a folder above it was renamed, and it is at {own[-1].path} now"
         step = "Give that folder its old name again (`mv -T`); first move away whatever has that name now"

@@ -31,7 +31,7 @@ def remove(folder: Path) -> None:
     config = load(folder)
     with scoped(lock(folder / "lock")):
         for path in config.paths:
-            refuse_if_cover_moved(path)  # It would stay on the files, and nothing would remove it later.
+            refuse_if_cover_moved(folder, path)  # It would stay on the files, and nothing would remove it later.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)

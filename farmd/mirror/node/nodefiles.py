@@ -8,10 +8,10 @@ from pathlib import Path
 from farmd.base.durable import replace_file
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.keys import Keys
-from farmd.mirror.datapath import covers, directories
+from farmd.mirror.datapath import covers, directories, directoryidentity
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
-from farmd.mirror.node import directoryidentity, disk
+from farmd.mirror.node import disk
 from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 
@@ -31,9 +31,7 @@ class NodeFiles:
             self.image.drop()
         directories.clear(config, folder)
         for path in config.paths:
-            # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
-            if path.resolve() != path or not directoryidentity.is_remembered(folder, path):
-                covers.refuse_if_cover_moved(path)
+            covers.refuse_if_cover_moved(folder, path)
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         if holds_copy and not all(map(covers.is_covered, config.paths)):
