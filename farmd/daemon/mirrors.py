@@ -378,6 +378,10 @@ def _problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         yield ProblemData(severity="error", text=f"{name}: split brain, both sides have changes", next_step=step)
     elif status.get("full"):
         yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")
+    elif status.get("image_full"):
+        again = "For a larger image, remove the module or the mirror, and add it again: its files stay"
+        step = f"Delete what is not needed in {status['directory']}. {again}"
+        yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
     elif status.get("trouble"):
         yield ProblemData(severity="warning", text=f"{name}: {status['trouble']}", next_step=look, order="look")
     elif not status["in_sync"]:

@@ -4,16 +4,18 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from farmd.daemon.mirrors import _problems
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import layers
 from farmd.mirror.datapath.packing import pack
@@ -241,6 +243,54 @@ def test_files_go_into_an_image_beside_another_directory_and_come_back() -> None
             node.ctl("remove")
             found = {path.name: path.read_text() for place in node.places.values() for path in place.iterdir()}
             assert found == {"old": "of before", "new": "never synced", "plain": "file mode"}
+
+
+def _fill(path: Path) -> None:
+    with suppress(OSError), path.open("wb", buffering=0) as filler:
+        while True:
+            filler.write(bytes(MB))
+
+
+def test_an_image_that_a_full_disk_made_read_only_is_given_up_when_there_is_room() -> None:
+    with TwoNodes("mia", "--image", "64M", disks={1: "128M", 2: "128M"}) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "before").write_text("kept")
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        assert one.disk is not None
+        subprocess.run(["sync", "-f", one.data], check=True)
+        _fill(one.disk.point / "filler")
+        script = "for n in $(seq 2000); do mkdir $n || exit 0; sync $n; done; exit 1"  # until the journal has no room
+        subprocess.run(["sh", "-c", script], cwd=one.data, check=True, capture_output=True)
+        with pytest.raises(OSError, match="Read-only"):
+            (one.data / "after").touch()
+        assert one.wait("full", lambda status: status["full"])["role"] == "primary"
+
+        (one.disk.point / "filler").unlink()
+        one.wait("stepped down", lambda status: status["role"] == "waiting" and "read-only" in status["trouble"], 10)
+        one.ctl("promote")
+        (one.data / "after").touch()
+        assert (one.data / "before").read_text() == "kept"
+
+
+def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_is_full() -> None:
+    with TwoNodes("mim", "--image", "64M") as nodes, ThreadPoolExecutor(1) as thread:
+        one = nodes.one
+        data_path = one.pids()[-1]
+        os.kill(data_path, signal.SIGSTOP)  # The mount waits for it.
+        promotion = thread.submit(begin, nodes)
+        role = one.wait("promoted", lambda status: status["generation"] != "0")["role"]
+        os.kill(data_path, signal.SIGCONT)
+        assert role == "claiming"
+        assert one.wait("primary", lambda status: status["role"] == "primary")["mounted"] == {
+            str(one.data): layers(one.data)[-1].device
+        }
+        promotion.result()
+
+        assert not one.status()["image_full"]
+        _fill(one.data / "filler")
+        assert "mirror m: its image is full" in [each["text"] for each in _problems(one.status() | {"wanted": True})]
 
 
 def test_a_forced_demotion_ends_who_is_in_an_image() -> None:

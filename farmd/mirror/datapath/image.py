@@ -32,6 +32,8 @@ _AUTOCLEAR, _DIRECT_IO = 4, 16
 _FS_IOC_SHUTDOWN, _NO_LOG_FLUSH = 0x8004587D, 2
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
+_READ_ONLY = {b"ro", b"emergency_ro"}
+"""Options of an ext4 after an error. Newer kernels show the second one beside `rw`."""
 _TRIES = 20
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 
@@ -107,6 +109,14 @@ class Image:
             if f"{os.major(behind)}:{os.minor(behind)}" == top(self.point).device:
                 return os.dup(loop)
         return None
+
+    def is_read_only(self) -> bool:
+        """Whether the mounted ext4 takes no changes, as after a failed write to its journal. A new mount ends that."""
+        if not self.is_mounted():
+            return False
+        device = top(self._directory).device.encode()
+        mounts = (line.split() for line in Path("/proc/self/mountinfo").read_bytes().splitlines())
+        return any(fields[2] == device and _READ_ONLY & set(fields[-1].split(b",")) for fields in mounts)
 
     def _attach(self) -> int:
         """Open a loop device on the image."""

@@ -15,7 +15,8 @@ from farmd.base.durable import sync_folder, write_all
 from farmd.base.errors import FarmError, Refused
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.protocol.events import DiskRoom
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.protocol.events import DiskRoom, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECORDS = "records"
@@ -75,19 +76,39 @@ def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
             raise Refused(each.path, cause, step) from error
 
 
-async def watch_room(config: MirrorConfig, folder: Path, post: Callable[[DiskRoom], None]) -> None:
-    """Post DiskRoom when a disk of the replicated directories becomes full, and when it has room again."""
+async def watch_room(
+    config: MirrorConfig, folder: Path, image: Image | None, post: Callable[[DiskRoom | LocalFailure], None]
+) -> None:
+    """Post DiskRoom when a disk of the replicated directories becomes full, and when it has room again.
+
+    Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it anew.
+    That waits until the disk has room. Programs can still read until then, and a new mount would fail in the same way.
+    """
     places, was_full = [backing(folder, each) for each in config.directories], False
     while True:
         with contextlib.suppress(OSError):  # the processes that use the disk report that it failed
             if (is_full := any(map(_has_no_room, places))) != was_full:
                 was_full = is_full
                 post(DiskRoom(is_full))
+            if not is_full and image is not None and image.is_read_only():
+                post(LocalFailure("the file system in its image became read-only, as after a full disk"))
         await asyncio.sleep(_LOOK_S)
+
+
+def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
+    """Whether the image is mounted here, and the ext4 in it has no room left."""
+    with contextlib.suppress(OSError):
+        if image is not None and image.is_mounted():
+            inside = os.statvfs(config.directory)
+            return _is_too_little(inside.f_bavail, inside)
+    return False
 
 
 def _has_no_room(place: Path) -> bool:
     disk = os.statvfs(place)
     # Root may use all free blocks of an ext4. Btrfs also counts blocks as free that it keeps for names.
-    free = disk.f_bavail if btrfs.has(place) else disk.f_bfree
-    return free * disk.f_frsize < min(_NO_ROOM_BYTES, disk.f_blocks * disk.f_frsize * 3 // 100)
+    return _is_too_little(disk.f_bavail if btrfs.has(place) else disk.f_bfree, disk)
+
+
+def _is_too_little(free_blocks: int, disk: os.statvfs_result) -> bool:
+    return free_blocks * disk.f_frsize < min(_NO_ROOM_BYTES, disk.f_blocks * disk.f_frsize * 3 // 100)

@@ -83,6 +83,8 @@ class Shell:
         """They are cancelled when the peer is lost."""
         self._halted = False
         self._mount_error: FarmError | None = None
+        self.is_mounting = False
+        """The core has made this node primary, and applications cannot use the directories yet."""
 
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)
@@ -116,7 +118,7 @@ class Shell:
         self.peer.listen()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self._tell))
-        self._tasks.start(disk.watch_room(self.config, self.folder, self.post))
+        self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
             while not self._halted:
@@ -162,6 +164,7 @@ class Shell:
         await self.primary.go_on_alone()
 
     async def _carry_out_all(self, commands: Sequence[do.Command]) -> None:
+        self.is_mounting |= do.StartServing() in commands
         for command in commands:
             _log.debug("%s", command)
             if getattr(command, "session", self.peer.session) == self.peer.session:  # else it is for an old connection
@@ -276,6 +279,7 @@ class Shell:
             self._mount_error = error
             self.post(on.LocalFailure(str(error)))
             return
+        self.is_mounting = False
         if self.journal.covers_unsynced:
             self._tasks.start(self._sync_received())
 

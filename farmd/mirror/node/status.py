@@ -6,12 +6,13 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.node.disk import is_image_full
 from farmd.mirror.node.shell import Shell
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -32,6 +33,8 @@ async def node_status(shell: Shell) -> dict[str, Any]:
         async with asyncio.timeout(_LOOK_S):
             await shell.snapshot.look()
     status, config = shell.core.status(), shell.config
+    if status.phase is MirrorPhase.PRIMARY and shell.is_mounting:  # Whoever reads "primary" starts the application.
+        status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
             await shell.primary.stats()
@@ -53,6 +56,7 @@ async def node_status(shell: Shell) -> dict[str, Any]:
         "split": status.split_brain,
         "newer": _newer(shell) if status.connected and not status.split_brain else None,
         "full": status.full,
+        "image_full": is_image_full(config, shell.files.image),
         "gate": status.gate.value,
         "ack": config.ack,
         "arbiter": config.arbiter,
