@@ -77,15 +77,22 @@ class FormerMirrors:
             return list(load_any(modulestore.earlier(self._farm_toml, name)).services)
         return []
 
+    def _units(self, name: str) -> tuple[str, ...]:
+        """The units to which the module has given settings, whether it ran here or not."""
+        with suppress(FarmError):
+            return load_any(modulestore.earlier(self._farm_toml, name)).units
+        return ()
+
     async def _drop(self, name: str, units: list[str]) -> None:
         try:
             for unit in reversed(units):
                 with suppress(TimedOut):  # A last checkpoint takes its time; `start` waits for the end.
                     await systemd.stop(unit, _STOP_S)
+            # Before the mirror goes: after that, a farmd that restarts finds nothing left to do.
+            for unit in self._units(name):
+                await systemd.end_override(unit)
             await self._mirrors.drop(name)
             memory.forget(self._folder / name)
-            for unit in units:
-                await systemd.override(unit, {})
         finally:
             for unit in units:
                 await systemd.start(unit)

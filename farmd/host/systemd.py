@@ -160,15 +160,30 @@ async def override(unit: str, settings: Mapping[str, str], after: str = "") -> N
 
     When the server shuts down, the unit stops before the unit `after`.
     """
-    folder = _RUNTIME / f"{unit.removesuffix('.service')}.service.d"
     # An Exec line adds to the unit's own commands, unless an empty line clears them first.
     lines = [
         f"{name}=\n{name}={value}" if value and name.startswith("Exec") else f"{name}={value}"
         for name, value in settings.items()
     ]
     order = ["[Unit]", f"After={after}"] if after else []
-    if await asyncio.to_thread(_replaced, folder / "farmd.conf", "\n".join([*order, "[Service]", *lines, ""])):
+    if await asyncio.to_thread(_replaced, _drop_in(unit), "\n".join([*order, "[Service]", *lines, ""])):
         await _systemctl("daemon-reload")
+
+
+async def end_override(unit: str) -> None:
+    """Take back what `override` has added to a unit. Raises KernelError."""
+    path = _drop_in(unit)
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise KernelError(str(path), f"it cannot be deleted: {reason(error)}", "See `systemctl cat`") from error
+    await _systemctl("daemon-reload")
+
+
+def _drop_in(unit: str) -> Path:
+    return _RUNTIME / f"{unit.removesuffix('.service')}.service.d" / "farmd.conf"
 
 
 def _replaced(path: Path, text: str) -> bool:

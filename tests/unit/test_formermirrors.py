@@ -36,7 +36,7 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
         return AsyncMock(side_effect=lambda *_: done.append(what))
 
     monkeypatch.setattr(
-        formermirrors, "systemd", MagicMock(**{one: note(one) for one in ("stop", "start", "override")})
+        formermirrors, "systemd", MagicMock(**{one: note(one) for one in ("stop", "start", "end_override")})
     )
     monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
     earlier = tmp_path / "modules" / ".earlier" / "db" / "1"
@@ -63,5 +63,6 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     )
 
     # It is stopped once only: whatever keeps the mirror there may do so for days.
-    assert done == (["stop", "drop", "start", "drop"] if runs else ["drop", "drop"])
+    attempt = ["end_override", "drop"]  # Its units get their own settings back, also where they do not run.
+    assert done == (["stop", *attempt, "start", *attempt] if runs else attempt * 2)
     assert tell.call_args_list[0].args[1] == "module.mirror_stays"

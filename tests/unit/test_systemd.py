@@ -39,6 +39,11 @@ def test_settings_replace_what_the_unit_says(tmp_path: Path, monkeypatch: pytest
     asyncio.run(systemd.override("db@1", {}, "farm-mirror@db.service"))
     assert "[Unit]\nAfter=farm-mirror@db.service\n" in (tmp_path / "db@1.service.d" / "farmd.conf").read_text()
 
+    calls.clear()
+    for _ in range(2):
+        asyncio.run(systemd.end_override("db@1"))
+    assert (list(tmp_path.glob("*/*")), calls) == ([], [("daemon-reload",)])
+
 
 def test_the_programs_of_a_unit_are_found_also_behind_a_shell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for version in ("14", "15"):
