@@ -36,6 +36,7 @@ _FAMILIES = {
     "backup": ("backup", "restore"),
     "status": ("status",),
     "module": ("module",),
+    "moduledrill": ("drill",),
     "drain": ("drain", "ready", "leave", "reload"),
     "weight": ("weight",),
     "explain": ("explain",),

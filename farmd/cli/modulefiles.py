@@ -245,11 +245,15 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
         step = f"Start it. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
         raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
-    then = _out_of_image(copy) if copy.get("image_bytes") else ""
+    is_new = copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
+    then = _out_of_image(copy) if copy.get("image_bytes") and not is_new else ""
     if not module["services"]:
         return then
     start = f"systemctl start {' '.join(module['services'])}"
-    return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {_newest(copy)}: {start}"
+    where = _newest(copy)
+    if is_new and (module.get("first_on") or copy["peer"]["connected"]):
+        where = f"{module.get('first_on') or 'the one that ran it before'}, as the other server never got a copy"
+    return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
 def _out_of_image(copy: Mapping[str, Any]) -> str:

@@ -73,7 +73,8 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
     """
     if not (old and new):
         return
-    step = f"Run `farmctl module remove {module}`, then add it again with the new settings: its files stay"
+    again = f"run `farmctl module remove {module}`, and add it again with the new settings: its files stay"
+    step = f"If you have edited its module.toml, undo that edit first. Then {again}"
     if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
         raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change while it is there", step)
     if old.image_bytes != new.image_bytes:

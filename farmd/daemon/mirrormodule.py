@@ -105,6 +105,9 @@ class MirrorModule:
         self._start_at_s = 0.0
         self._alone_since_s = time.monotonic()
         self._vain_questions = 0
+        self._has_said_packing = False
+        self._peer_is_first = False
+        """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
         keeper.elsewhere = self._machine
         keeper.on_change = self.wake
@@ -116,6 +119,13 @@ class MirrorModule:
     def peer(self) -> str:
         """The other node."""
         return self._peer.name
+
+    @property
+    def first_on(self) -> str:
+        """The node whose files become the first copy; "" if the mirror has begun, or nobody was named."""
+        if self._keeper.first_mark.exists():
+            return self._config.me.name
+        return self._peer.name if self._peer_is_first else ""
 
     @property
     def can_move(self) -> bool:
@@ -180,6 +190,9 @@ class MirrorModule:
         name = f"module {self._keeper.config.name}"
         if copy.role is not CopyRole.PRIMARY:
             raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run it on {self._peer.name}")
+        if not copy.connected:
+            step = f"It stays here. Start {self._peer.name}, and wait until both copies are in sync"
+            raise Refused(name, f"{self._peer.name} does not answer", step)
         if not copy.in_sync:
             raise Refused(name, f"{self._peer.name} has not everything yet", "Wait until both copies are in sync")
         if self._seen.peer_drained:
@@ -336,21 +349,41 @@ class MirrorModule:
                 await self._start_mirror()
             return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
         seen = self._copy_of(status)
-        if status.get("generation", BLANK) != BLANK:
+        is_new = status.get("generation", BLANK) == BLANK
+        if not is_new:
             with suppress(OSError):  # Else it would count again when somebody gives this copy up.
                 self._keeper.first_mark.unlink(missing_ok=True)
         elif seen.role is CopyRole.IDLE and self._keeper.first_mark.exists():
-            return CopySeen(CopyRole.AWAY, obstacle=Obstacle(await self._begin()))
+            return CopySeen(CopyRole.AWAY, obstacle=await self._begin(is_image=bool(status.get("image_bytes"))))
+        self._peer_is_first = is_new and seen.role is CopyRole.IDLE and seen.connected and await self._ask_if_first()
+        if self._peer_is_first:  # The advice to choose a first copy would be wrong: somebody has chosen.
+            step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
+            return replace(seen, obstacle=Obstacle(f"the files of {self._peer.name} become the first copy", step))
         return seen
 
-    async def _begin(self) -> str:
+    async def _ask_if_first(self) -> bool:
+        """Whether the other node is about to make its files the first copy. If it is silent, what it said last."""
+        with suppress(FarmError):
+            said = await self._nodes.call(
+                self._peer.name, "GET", module_path(self._keeper.config.name), within_s=_ASK_S
+            )
+            return bool(said.data.get("first_on") == self._peer.name)
+        return self._peer_is_first
+
+    async def _begin(self, *, is_image: bool) -> Obstacle:
         """Make this server's files the mirror's first content: who added the module said so. What is missing for it."""
+        if is_image and not self._has_said_packing:  # The order takes long, and people read this meanwhile.
+            self._has_said_packing = True
+            self.wake()
+            return Obstacle("its files are copied into the image")
         try:
             await self.promote("first")
         except FarmError as error:
-            return f"its files here cannot be the first copy yet: {error.cause}"
+            give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._keeper.config.name}`"
+            why = f"its files here cannot be the first copy yet: {error.cause}"
+            return Obstacle(why, give_up if error.subject == "the image" else "")
         self._keeper.first_mark.unlink(missing_ok=True)
-        return "its files here become the first copy"
+        return Obstacle("its files here become the first copy")
 
     async def _start_mirror(self) -> None:
         """Also when somebody stopped it: the module cannot be without."""

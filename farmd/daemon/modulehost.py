@@ -261,7 +261,7 @@ class ModuleHost(Part):
         data = self._data(self._keeper(name))
         await self._under_lease([data])
         if name in self._pairs:
-            data["peer"] = self._pairs[name].peer
+            data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 

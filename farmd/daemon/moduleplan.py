@@ -35,6 +35,8 @@ _KNOCK_S = 1.0
 _WEIGH_S = 10.0
 _IMAGE_SPARE = 1.25
 """ext4 takes its part of an image."""
+_IMAGE_ROOM_BYTES = 256 << 20
+"""A new image has at least so much room: a database begins new log files at once."""
 _FRESH_BYTES = 64e6
 """Two new databases may differ by so much: PostgreSQL and MariaDB prepare log files ahead."""
 
@@ -58,8 +60,7 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
     if wanted.image:
-        used = int(await datafolders.ask("weigh", found.directories[0]))
-        refuse_small_image(wanted.image, used, int(await datafolders.ask("room", found.directories[0])))
+        await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
         was_mirrored = await asyncio.to_thread(modulestore.had, config.path, found.directories[0])
@@ -71,11 +72,18 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     return data
 
 
-def refuse_small_image(image: str, used_bytes: int, free_bytes: int) -> None:
-    """Raises FarmError if the data would not get into the image. The application would be stopped for it in vain."""
+async def refuse_unfit_image(image: str, directory: str) -> None:
+    """Raises FarmError if the data would not fit into the image, or the image not on their disk.
+
+    The application would be stopped for it in vain.
+    """
+    if why := await datafolders.ask("holds", directory, str(size(image))):
+        cause = f"the file system of {directory} cannot hold such a file ({why})"
+        raise Refused(f"--image {image}", cause, "Choose a smaller size")
+    used_bytes, free_bytes = int(await datafolders.ask("weigh", directory)), await datafolders.ask("room", directory)
     needed = int(used_bytes * _IMAGE_SPARE)
-    if size(image) < needed:
-        cause = f"the data take {in_bytes(used_bytes)} already"
+    if size(image) < (least := needed + _IMAGE_ROOM_BYTES):
+        cause = f"the data take {in_bytes(used_bytes)} already, and need at least {(least >> 20) + 1}M to work in"
         raise Refused(f"--image {image}", cause, "Choose a size that they will never reach: an image does not grow")
     if free_bytes < needed:
         cause = (

@@ -6,6 +6,7 @@
     python -m farmd.host.datafolders make PATH...         where these folders are here, and which are mount points
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
+    python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
 
 Each answers with JSON. A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the
@@ -27,6 +28,8 @@ from typing import Any
 
 from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
+from farmd.base.handles import scoped
+from farmd.base.phrases import in_bytes
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount
 
@@ -104,6 +107,18 @@ def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:
     return used
 
 
+def holds(folder: str, size_bytes: int) -> str:
+    """Why a file in `folder` could never have so many bytes; "" if it could. This tries a nameless, sparse one."""
+    if size_bytes > (total := shutil.disk_usage(folder).total):
+        return f"it has only {in_bytes(total)} in all"
+    try:
+        with scoped(os.open(folder, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
+            os.ftruncate(file, size_bytes)
+    except OSError as error:
+        return reason(error)
+    return ""
+
+
 def origin(folders: Sequence[str]) -> tuple[int, bool]:
     """When the oldest file directly in `folders` was written, and whether a program works there.
 
@@ -173,6 +188,7 @@ def main() -> None:
     verb, *words = sys.argv[1:]
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
+    verbs["holds"] = lambda said: holds(said[0], int(said[1]))
     try:
         found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)
     except OSError as error:

@@ -175,7 +175,8 @@ class ModuleData(TypedDict):
     checks: list[CheckData]
     decisions: list[DecisionData]
     peer: NotRequired[str]
-    """Of one module of mode mirror: its other node."""
+    """Of one module of mode mirror: its other node. `first_on` has the data until the mirror has begun."""
+    first_on: NotRequired[str]
     trial: NotRequired[TrialData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]

@@ -44,11 +44,29 @@ def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: 
     Campaign(lab, tmp_path).turns([harm])
 
 
+def test_a_database_whose_image_became_read_only_on_a_full_disk_heals_when_there_is_room(lab: Lab) -> None:
+    node = database.primary(lab)
+    other = database.other(node)
+    database.lose_power(lab, other)
+    script = f"""
+        mkdir {DATA}/many; cd {DATA}/many; sync -f .
+        fallocate -l $(( $(stat -f -c '%a * %S' /var/lib) )) /var/lib/filler; cat /dev/zero >/var/lib/rest
+        for n in $(seq 20000); do mkdir $n || break; sync $n; done
+        touch new 2>&1; cd /; sleep 5; rm /var/lib/filler /var/lib/rest
+    """
+    assert "Read-only" in must(lab, node, "sh", "-c", script)
+    must(lab, node, "timeout", "60", "sh", "-c", f"until rm -r {DATA}/many; do sleep 1; done")
+    database.get_power(lab, other)
+    database.in_order(lab, node)
+    assert sql(lab, OLD) == "1000\n"
+
+
 def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None:
     sql(lab, "INSERT INTO old VALUES (0)")
     assert "out of the image" in must(lab, database.primary(lab), "farmctl", "module", "remove", "db")
     for node in PAIR:
         must(lab, node, "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
         assert "farmd.image" not in must(lab, node, "ls", DATA)
+        assert "farmd.conf" not in must(lab, node, "systemctl", "cat", "postgresql@15-main")
         must(lab, node, "systemctl", "start", "postgresql@15-main")
         assert sql(lab, OLD, str(lab.plan.host(node).addresses[0].ip)) == "1001\n"

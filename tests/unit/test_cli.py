@@ -100,7 +100,7 @@ def test_the_list_of_verbs_has_whole_sentences(family: list[str]) -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["drian"], "farmctl: no such command 'drian'. Did you mean 'drain'? See `farmctl --help`."),
+        (["drian"], "farmctl: no such command 'drian'. Did you mean 'drain', 'drill'? See `farmctl --help`."),
         (["drain"], "farmctl drain: missing argument 'NODE'. See `farmctl drain --help`."),
         (["status", "--wrong"], "farmctl status: no such option: --wrong"),
         (["weight", "node1", "many"], "farmctl weight: invalid value for 'N'"),
@@ -263,7 +263,7 @@ def complete(*words: str, **environment: str) -> list[str]:
 
 
 def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path) -> None:
-    assert complete("dr") == ["drain"]
+    assert complete("dra") == ["drain"]
     assert complete("drain", "node", FARMCTL_SOCKET=str(farm.path)) == ["node1", "node2", "node3"]
     assert complete("drain", "node", FARMCTL_SOCKET=str(tmp_path / "none")) == []
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.cli.main import run
 from farmd.cli.module import start, swap
 from farmd.cli.session import Session
 from farmd.client import Answer
@@ -80,3 +81,8 @@ def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: py
     nodes_say(monkeypatch, [PRIM, SECOND], [SECOND, WAITS])
     with pytest.raises(TimedOut, match=r"there db is WAIT .* does not answer; here db is SECOND"):
         swap(SESSION, "db", 0.02)
+
+
+def test_a_drill_needs_no_word_before_it(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["drill", "--help"]) == 0
+    assert "rehearse a failover" in capsys.readouterr().out

@@ -151,7 +151,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
     new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": []}
     mirrors.look.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
     engine.report.side_effect = PeerError("the engine", "away", "")
-    module = module_with(mirrors, keeper, engine)
+    module = module_with(mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={}))))
     keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
 
     asyncio.run(module._step())
@@ -294,3 +294,32 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
     obstacle = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").obstacle
     assert obstacle is not None
     assert "Start the other server" not in obstacle.way_out
+
+
+def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
+    mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
+    new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
+    mirrors.look.return_value = new
+    engine.report.side_effect = PeerError("the engine", "away", "")
+    module = module_with(mirrors, keeper, engine, nodes)
+    keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
+
+    for first_on in ("", "node2"):
+        nodes.call.return_value.data = {"first_on": first_on}
+        asyncio.run(module._step())
+        assert ("--accept first" in module._machine.obstacle.way_out) is (not first_on)
+        assert module.first_on == first_on
+
+    keeper.first_mark.touch()
+    asyncio.run(module._step())
+    assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
+    mirrors.direct.side_effect = Refused("the image", "its files need more", "Make room")
+    asyncio.run(module._step())
+    assert module._machine.obstacle.way_out == "Make room. To give up, run `farmctl module remove heavy`"
+
+
+def test_a_swap_to_a_server_that_is_off_says_so() -> None:
+    mirrors = AsyncMock(on_news={})
+    mirrors.look.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
+    with pytest.raises(Refused, match="node2 does not answer"):
+        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())

@@ -79,3 +79,12 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
     with pytest.raises(Refused, match=r"may have newer data.*prim db --accept stale"):
         without_farmd(DATABASE, copy("waiting", None))
+
+
+@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the one that ran it before")])
+def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
+    new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
+    status = copy("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
+    said = without_farmd(DATABASE | {"first_on": first_on}, status)
+    assert f"run this on {where}, as the other server never got a copy" in said
+    assert "image" not in said

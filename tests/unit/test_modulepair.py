@@ -127,7 +127,7 @@ def test_other_directories_are_refused_while_the_mirror_has_the_old_ones() -> No
     check_change(before, farm(PAIR + CLIENTS))
     check_change(before, farm())
     for other in (PAIR.replace("/srv/db", "/srv/data"), PAIR + 'exclude = ["*.log"]'):
-        with pytest.raises(Refused, match="module remove db1"):
+        with pytest.raises(Refused, match=r"undo that edit first.*module remove db1"):
             check_change(before, farm(other))
 
 

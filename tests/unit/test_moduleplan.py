@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+import sys
 from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import replace
@@ -116,3 +117,20 @@ def test_directories_are_weighed(tmp_path: Path) -> None:
     program.kill()
     program.wait()
     assert 100_000 <= datafolders.weigh([str(tmp_path), str(tmp_path / "missing")]) < 200_000
+
+
+@pytest.mark.parametrize(
+    ("image", "cause"), [("100000T", "cannot hold such a file"), ("55M", "at least 258M"), ("258M", "")]
+)
+def test_an_image_fits_on_the_disk_and_leaves_its_data_room(tmp_path: Path, image: str, cause: str) -> None:
+    (tmp_path / "table").write_bytes(os.urandom(1 << 20))
+    with pytest.raises(Refused, match=cause) if cause else nullcontext():
+        asyncio.run(moduleplan.refuse_unfit_image(image, str(tmp_path)))
+    assert os.listdir(tmp_path) == ["table"]
+
+
+def test_the_size_of_an_image_is_tried(tmp_path: Path) -> None:
+    """A file system may be larger than its largest file. A limit of the process stands for that here."""
+    program = [sys.executable, "-m", datafolders.__name__, "holds", str(tmp_path), "2000000"]
+    said = subprocess.run(["prlimit", "--fsize=1000000", *program], capture_output=True, text=True, check=True)
+    assert "too large" in said.stdout
