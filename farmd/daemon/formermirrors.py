@@ -91,7 +91,8 @@ class FormerMirrors:
             # Before the mirror goes: after that, a farmd that restarts finds nothing left to do.
             for unit in self._units(name):
                 await systemd.end_override(unit)
-            await self._mirrors.drop(name)
+            if not await self._mirrors.drop(name):
+                units = []  # The directory holds only the image. An application might begin with empty data there.
             memory.forget(self._folder / name)
         finally:
             for unit in units:

@@ -32,7 +32,7 @@ from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
-from farmd.mirror.datapath.removal import delete
+from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.model.answers import ProblemData
 
 _REGISTER_S = 2.5
@@ -139,11 +139,11 @@ class Mirrors(Part):
                 found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
         return found
 
-    async def drop(self, name: str) -> None:
-        """Forget a mirror; its directories are ordinary ones again. Raises FarmError while programs are in."""
+    async def drop(self, name: str) -> bool:
+        """Forget a mirror. Returns False if its files are still in an image. Raises FarmError while programs are in."""
         if (await self.look(name))["role"] != "stopped":
             await self._stop(name, {})
-        await self._remove(name)
+        return not (await self._remove(name))["keeps_image"]
 
     # ---- the API ----
 
@@ -242,8 +242,11 @@ class Mirrors(Part):
                 refuse_if_cover_moved(folder, path)  # If that was the reason, name it here and not only in the journal.
             raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
+        if keeps_image := KEEPS_IMAGE in (said or ""):
+            mount = f"mount -o loop {config.directory}/farmd.image {config.directory}"
+            text = f"mirror {name} is forgotten here, but {said} Its files are still in the image: `{mount}`"
         self._tell("mirror.removed", text, {"mirror": name})
-        return {"accepted": True, "text": text, "mirror": config.mirror}
+        return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
     async def direct(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""

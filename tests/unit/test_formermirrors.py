@@ -49,11 +49,12 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     mirrors.look.return_value = {"role": "primary", "node": 1, "history": history}
     refusals = [Refused("mirror db", "a shell is in it", "Leave it")]
 
-    def drop(name: str) -> None:
+    def drop(name: str) -> bool:
         done.append("drop")
         if refusals:
             raise refusals.pop()
         kept.remove(name)
+        return True
 
     mirrors.drop.side_effect = drop
     tell = MagicMock()
@@ -66,3 +67,14 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     attempt = ["end_override", "drop"]  # Its units get their own settings back, also where they do not run.
     assert done == (["stop", *attempt, "start", *attempt] if runs else attempt * 2)
     assert tell.call_args_list[0].args[1] == "module.mirror_stays"
+
+
+@pytest.mark.parametrize("has_files", [True, False])
+def test_an_application_is_not_started_while_its_files_are_in_an_image(
+    has_files: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(formermirrors, "systemd", units := AsyncMock())
+    mirrors = AsyncMock(drop=AsyncMock(return_value=has_files))
+    former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
+    asyncio.run(former._drop("db", ["redis"]))
+    assert units.start.called == has_files

@@ -25,6 +25,9 @@ from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
 
+KEEPS_IMAGE = "keeps its image"
+"""farmd looks for these words in the last line of this process."""
+
 
 def remove(folder: Path) -> None:
     """Unmount everything of the mirror, then delete `folder`. Raises FarmError, and the mirror is still there."""
@@ -47,7 +50,7 @@ def _give_back(config: MirrorConfig, folder: Path) -> None:
         open_copies(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"{config.directory} keeps its image: {error}\n")
+        sys.stderr.write(f"{config.directory} {KEEPS_IMAGE}: {error}\n")
 
 
 def delete(folder: Path) -> None:
