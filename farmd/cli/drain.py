@@ -129,6 +129,8 @@ def leave(
         if me is None:
             return  # It goes on for its mirrors alone.
         current = DrainProgress(me["name"], me["state"], me["connections"])
+        if last is not None and last.state == MemberState.DRAINING and current.state == MemberState.UP:
+            raise Refused(me["name"], "it stays, because `farmctl ready` has ended its drain", "Run this again")
         if current != last:
             _show(session, current)
         last = current

@@ -45,7 +45,7 @@ def left_s(config: FarmConfig) -> float | None:
 
 
 class Departure:
-    """Takes this node out of the farm. A second order replaces the first order's deadline."""
+    """Takes this node out of the farm. A second order replaces the first order's deadline, and `ready` ends it."""
 
     def __init__(
         self,
@@ -64,6 +64,8 @@ class Departure:
         self._drained_by_us = False
         """The node was drained only for this departure, so it must not be drained when it comes back."""
         self._until_ns = 0
+        self._was_drained = False
+        """A view has shown this node as drained since the order to leave."""
 
     def begin(self, within_s: float) -> None:
         """Drain for so many seconds at most, then leave. Returns at once."""
@@ -81,7 +83,13 @@ class Departure:
         until_s = monotonic() + within_s
         self._until_ns = boot_ns() + round(within_s * 1e9)
         handed_over_s = max(until_s, monotonic() + _HANDOVER_S)
+        self._was_drained = False
         while monotonic() < (handed_over_s if self._movable() else until_s):
+            if await self._is_taken_back():
+                self._drained_by_us = False
+                self._mark.unlink(missing_ok=True)
+                self._tell("leave.failed", "this node stays in the farm, because `farmctl ready` has ended its drain")
+                return
             if await self._is_free() and not self._movable():
                 break
             await asyncio.sleep(_LOOK_S)
@@ -92,6 +100,15 @@ class Departure:
         except FarmError as error:
             self._engine.leaving = False
             self._tell("leave.failed", str(error))
+
+    async def _is_taken_back(self) -> bool:
+        """Whether a person has ended the drain, on any node."""
+        with suppress(FarmError):
+            view = (await self._engine.report()).view
+            if view is not None and self._me in view.members:
+                was_drained, self._was_drained = self._was_drained, self._me in view.drained
+                return was_drained and not self._was_drained
+        return False
 
     async def _is_free(self) -> bool:
         """Whether no connection is left here. Drains the node if it is not drained yet."""

@@ -191,3 +191,15 @@ def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
     assert ctl(farm, "weight", "node9") == 4
     assert ctl(farm, "weight", "node9", "5") == 4
     assert ctl(farm, "weight", "node2", "--group", "nope") == 4
+
+
+def test_leave_waits_no_longer_when_the_node_is_made_ready(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    states, usual = ["draining", "up"], farm.backend.status
+
+    async def status() -> FarmStatus:
+        said = await usual()
+        next(member for member in said["members"] if member["self"])["state"] = states.pop(0)
+        return said
+
+    monkeypatch.setattr(farm.backend, "status", status)
+    assert ctl(farm, "leave") == 8

@@ -99,3 +99,22 @@ def test_a_node_that_was_to_leave_and_lost_its_power_is_not_drained_for_good(tmp
     again = OrderKeeper(config, supervisor, store)
     asyncio.run(again._look(engine.said))
     assert engine.asked == ["drain", "ready", "drain"]
+
+
+def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> None:
+    config, engine = farms.config(tmp_path), ObedientEngine()
+    config.state_dir.mkdir()
+    told: list[str] = []
+
+    async def scene() -> None:
+        departure = Departure(cast(EngineSupervisor, engine), config, lambda kind, *_: told.append(kind))
+        departure.begin(3)
+        await asyncio.sleep(1)
+        await engine.ask("request", "ready")
+        assert departure._task is not None
+        await departure._task
+
+    asyncio.run(scene())
+    assert engine.asked == ["drain", "ready"]
+    assert told == ["leave.failed"]
+    assert not mark_of(config).exists()
