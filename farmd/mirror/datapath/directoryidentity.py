@@ -24,6 +24,7 @@ from farmd.base.handles import scoped
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
+_EXT4_MAGIC, _EXT4_ROOT = 0xEF53, 2
 _STATX_BYTES, _INODE_AT, _BIRTH_AT = 256, 32, 80
 
 
@@ -34,8 +35,9 @@ class DirectoryIdentity:
     inode: int
     born_ns: int
     """Time of birth in nanoseconds since 1970; 0 if the file system keeps none."""
-    subvolume: int = 0
-    """On Btrfs, where a snapshot has the inode number and time of birth of its origin. 0: none, or not known."""
+    volume: int = 0
+    """Where these two are not enough: the subvolume on Btrfs, whose snapshots have both of their origin; and a number
+    from the UUID for the root of an ext4, which is inode 2 and born in whole seconds. 0: none, or not known."""
 
 
 def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:
@@ -51,7 +53,7 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
         if not _is_same(now, before):
             raise _replaced(directory, folder, now, before)
     if found != known:
-        replace_file(path, json.dumps([astuple(one)[: 3 if one.subvolume else 2] for one in found]).encode())
+        replace_file(path, json.dumps([astuple(one)[: 3 if one.volume else 2] for one in found]).encode())
 
 
 def is_remembered(folder: Path, directory: Path) -> bool:
@@ -65,7 +67,7 @@ def is_remembered(folder: Path, directory: Path) -> bool:
 
 
 def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
-    return replace(now, subvolume=before.subvolume and now.subvolume) == before
+    return replace(now, volume=before.volume and now.volume) == before
 
 
 def identity(fd: int) -> DirectoryIdentity:
@@ -75,7 +77,14 @@ def identity(fd: int) -> DirectoryIdentity:
     (told,) = struct.unpack_from("=I", answer)
     (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
     seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
-    return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0, btrfs.subvolume(fd))
+    volume = os.fstatvfs(fd).f_fsid if inode == _EXT4_ROOT and _is_ext4(fd) else btrfs.subvolume(fd)
+    return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0, volume)
+
+
+def _is_ext4(fd: int) -> bool:
+    answer = libc.buffer(256)
+    libc.call("fstatfs", fd, answer)
+    return bool(struct.unpack_from("=q", answer)[0] == _EXT4_MAGIC)
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:
@@ -98,6 +107,6 @@ def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: Dire
 
 
 def _shown(one: DirectoryIdentity) -> str:
-    where = f" of subvolume {one.subvolume}" if one.subvolume else ""
+    where = f" of volume {one.volume}" if one.volume else ""
     born = datetime.fromtimestamp(one.born_ns // 1_000_000_000, UTC)
     return f"inode {one.inode}{where}, made {born:%Y-%m-%d %H:%M:%S} UTC"
