@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -224,7 +224,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
 
         one.ctl("resync", "--no-wait")
         one.wait("failed", lambda status: "Do not remove them" in status["trouble"], 20)
-        one.wait("leaving the other copy alone", lambda status: "is left as it was" in status["why"], 20)
+        one.wait("leaving the other copy alone", lambda status: "is left as it is" in status["why"], 20)
         two.wait("whole again", lambda status: status["uptodate"], 20)
         one.ctl("stop")
         two.wait("alone", lambda status: not status["peer"]["connected"])
@@ -379,3 +379,33 @@ def test_a_promotion_does_not_count_on_a_spare_process_that_has_died() -> None:
         until("the agent has noticed", lambda: not set(children) & set(two.pids()))
         two.ctl("promote")
         assert two.pids()[0] == agent
+
+
+def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_copy(tmp_path: Path) -> None:
+    for number in (1, 2):
+        point, image = tmp_path / f"disk{number}", tmp_path / f"image{number}"
+        point.mkdir()
+        run("env", "E2FSPROGS_FAKE_TIME=1700000000", "mkfs.ext4", "-q", "-I", "256", image, "16M")
+        run("mount", "-o", "loop", image, point)
+        try:
+            with (
+                scoped(os.open(point, os.O_RDONLY)) as fd,
+                pytest.raises(Refused, match="not the directory") if number == 2 else nullcontext(),
+            ):
+                directoryidentity.check(tmp_path, {"data": fd}, holds_copy=number == 2)
+        finally:
+            run("umount", point)
+
+
+def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_repeated() -> None:
+    with TwoNodes("ebl", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        data = os.urandom(1 << 20)
+        write(one.data / "table", data)
+        rot(one, "table", data[8192:8256])
+        two.ctl("start")
+        one.wait("failed", lambda status: "the first is table" in status["trouble"], 40)
+        one.wait("leaving the other copy alone", lambda status: "is left as it is" in status["why"], 20)

@@ -55,6 +55,8 @@ def _why(state: MirrorState) -> str:
     if state.phase is MirrorPhase.TARGET:
         return f"{peer} is bringing this copy up to date"
     if state.record.half_synced:
+        if state.peer_hello is not None and state.peer_hello.primary:
+            return f"{state.why_half_synced}; see the status of {peer}, which is primary"
         return f"{state.why_half_synced}; {'start' if state.session is None else 'promote'} {peer}"
     if not state.record.uptodate:
         return "this copy holds nothing of the mirror yet"

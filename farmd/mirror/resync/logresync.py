@@ -91,6 +91,8 @@ class LogResync:
                 actions[step]()
             if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
                 raise LogWrong("the activity log", "a tree is too deep for it", "Everything is compared") from error
+            if isinstance(error, OSError) and error.errno == errno.EIO:  # A comparison names what cannot be read.
+                raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({error})"
                 raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
