@@ -18,12 +18,7 @@ _LOOK_UP, _ROOT_INODE = 0xD0009412, 256
 
 def has(place: Path | int) -> bool:
     """Whether a path or a descriptor is on Btrfs. Raises OSError."""
-    answer = libc.buffer(256)
-    if isinstance(place, int):
-        libc.call("fstatfs", place, answer)
-    else:
-        libc.call("statfs", os.fsencode(place), answer)
-    return bool(struct.unpack_from("=q", answer)[0] == _MAGIC)
+    return libc.file_system_magic(place) == _MAGIC
 
 
 def is_mount_point(path: Path) -> bool:

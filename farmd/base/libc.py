@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import ctypes
 import os
+import struct
+from pathlib import Path
 from typing import Any
 
 _library = ctypes.CDLL(None, use_errno=True)
@@ -20,3 +22,13 @@ def call(name: str, *arguments: Any) -> int:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
     return result
+
+
+def file_system_magic(place: Path | int) -> int:
+    """The kind of file system that a path or a descriptor is on, as in <linux/magic.h>. Raises OSError."""
+    answer = buffer(256)
+    if isinstance(place, int):
+        call("fstatfs", place, answer)
+    else:
+        call("statfs", os.fsencode(place), answer)
+    return int(struct.unpack_from("=q", answer)[0])

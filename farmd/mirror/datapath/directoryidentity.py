@@ -77,14 +77,9 @@ def identity(fd: int) -> DirectoryIdentity:
     (told,) = struct.unpack_from("=I", answer)
     (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
     seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
-    volume = os.fstatvfs(fd).f_fsid if inode == _EXT4_ROOT and _is_ext4(fd) else btrfs.subvolume(fd)
+    is_ext4_root = inode == _EXT4_ROOT and libc.file_system_magic(fd) == _EXT4_MAGIC
+    volume = os.fstatvfs(fd).f_fsid if is_ext4_root else btrfs.subvolume(fd)
     return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0, volume)
-
-
-def _is_ext4(fd: int) -> bool:
-    answer = libc.buffer(256)
-    libc.call("fstatfs", fd, answer)
-    return bool(struct.unpack_from("=q", answer)[0] == _EXT4_MAGIC)
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:
