@@ -22,6 +22,7 @@ from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.datapath.mounttable import MountTable
 
 FILE = "farmd.image"
 BLOCK_BYTES = 4096
@@ -32,7 +33,7 @@ _AUTOCLEAR, _DIRECT_IO = 4, 16
 _FS_IOC_SHUTDOWN, _NO_LOG_FLUSH = 0x8004587D, 2
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
-_READ_ONLY = {b"ro", b"emergency_ro"}
+_READ_ONLY = {"ro", "emergency_ro"}
 """Options of an ext4 after an error. Newer kernels show the second one beside `rw`."""
 _TRIES = 20
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
@@ -114,9 +115,7 @@ class Image:
         """Whether the mounted ext4 takes no changes, as after a failed write to its journal. A new mount ends that."""
         if not self.is_mounted():
             return False
-        device = top(self._directory).device.encode()
-        mounts = (line.split() for line in Path("/proc/self/mountinfo").read_bytes().splitlines())
-        return any(fields[2] == device and _READ_ONLY & set(fields[-1].split(b",")) for fields in mounts)
+        return any(_READ_ONLY.intersection(each.options) for each in MountTable().layers(self._directory)[-1:])
 
     def _attach(self) -> int:
         """Open a loop device on the image."""

@@ -35,6 +35,8 @@ class MountEntry(NamedTuple):
     path: Path
     root: Path
     mount: Mount
+    options: list[str]
+    """Those of the file system, which all its mounts share."""
 
     def spot(self, path: Path) -> Spot:
         """The directory that this mount has at `path`, which is its own path or one below it."""
@@ -99,4 +101,4 @@ def _entry(fields: list[bytes]) -> MountEntry:
     root, path = (Path(os.fsdecode(each.decode("unicode_escape").encode("latin-1"))) for each in fields[3:5])
     kind, source = fields[fields.index(b"-") + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
-    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount)
+    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, os.fsdecode(fields[-1]).split(","))
