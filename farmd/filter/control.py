@@ -222,9 +222,7 @@ def purge(pin_dir: Path) -> None:
     if not pin_dir.is_dir():
         return
     waiting.forget(pin_dir)
-    for pin in pin_dir.glob("link-*"):
-        links.end(pin)
-        fence.take_away(links.ifindex_of(pin))
+    links.prune(pin_dir, frozenset())
     for pin in pin_dir.iterdir():
         pin.unlink()
     pin_dir.rmdir()
