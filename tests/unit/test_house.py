@@ -151,7 +151,7 @@ NODES = {path: list(ast.walk(tree)) for path, tree in TREES.items()}
 
 
 def _room(module: str) -> str | None:
-    """`host` for `farmd.host.setup`, `mirror.node` for `farmd.mirror.node.shell`; None for what has no room."""
+    """`host` for `farmd.host.setup`, `mirror.node` for `farmd.mirror.node.agent`; None for what has no room."""
     parts = module.split(".")
     if parts[0] != "farmd":
         return None

@@ -21,14 +21,14 @@ from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.mirror.connection.control import KIND, Control
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.node.addresses import AddressWatch
+from farmd.mirror.node.agent import Agent
+from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.arbiters import Arbiter
-from farmd.mirror.node.calls import NodeCalls
+from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.disk import RECORDS, RecordFile
-from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
-from farmd.mirror.node.shell import Shell
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.protocol.arbiter import Claim, Occasion, Register
 from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, Say
@@ -46,10 +46,10 @@ MIRROR = bytes(range(16))
 CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
 
 
-def _shell(folder: Path) -> Shell:
+def _agent(folder: Path) -> Agent:
     """A node that has nothing open but its record."""
     none = dict.fromkeys(("keys", "image"), None) | dict.fromkeys(("lock", "root", "records"), -1)
-    return Shell(CONFIG, folder, cast(NodeFiles, SimpleNamespace(**none, record=RecordFile(folder / "record"))))
+    return Agent(CONFIG, folder, cast(AgentFiles, SimpleNamespace(**none, record=RecordFile(folder / "record"))))
 
 
 class _Connection(Control):
@@ -79,14 +79,14 @@ def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primar
     hello = Hello(MIRROR, NodeId(2), Generation(1, 1), (), uptodate=True, primary=True, claiming=False, log_usable=True)
 
     async def check() -> None:
-        shell = _shell(tmp_path)
-        following = [asyncio.create_task(shell.peer._follow(_Connection(*said))) for said in ((), (hello,))]
+        agent = _agent(tmp_path)
+        following = [asyncio.create_task(agent.peer._follow(_Connection(*said))) for said in ((), (hello,))]
         await asyncio.sleep(0)
         for _ in range(4):  # connected, lost, connected, and the peer's message
-            await shell._step()
-        known = shell.peer.hello
-        shell.peer.drop("cut")
-        assert (known, shell.peer.hello) == (hello, None)
+            await agent._step()
+        known = agent.peer.hello
+        agent.peer.drop("cut")
+        assert (known, agent.peer.hello) == (hello, None)
         for task in following:
             task.cancel()
 
@@ -98,9 +98,9 @@ def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Pat
     ready, events, old, new = {"core": encode(TargetReady())}, list[Event](), _Connection(), _Connection()
 
     async def check() -> None:
-        shell = _shell(tmp_path)
-        shell.peer = MirrorPeer(CONFIG, None, events.append)
-        following = [asyncio.create_task(shell.peer._follow(each)) for each in (old, new)]
+        agent = _agent(tmp_path)
+        agent.peer = MirrorPeer(CONFIG, None, events.append)
+        following = [asyncio.create_task(agent.peer._follow(each)) for each in (old, new)]
         await asyncio.sleep(0)
         before = len(events)
         for connection in (old, new):
@@ -111,7 +111,7 @@ def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Pat
             Disconnect(1, "the peer did not answer in time"),
             Say(2, TargetReady()),
         ]
-        await shell._carry_out_all(commands)
+        await agent._carry_out_all(commands)
         for task in following:
             task.cancel()
 
@@ -157,7 +157,7 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
         return {}
 
     async def check() -> None:
-        side = _shell(tmp_path).primary
+        side = _agent(tmp_path).primary
         side._post, side._child, side._mounted = events.append, cast(ChildProcess, SimpleNamespace(do=do)), True
         side.drain_s = 0.02
         await side.drain()
@@ -243,10 +243,10 @@ def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -
             return Register()
 
     async def run() -> None:
-        shell = _shell(tmp_path)
-        shell.arbiter = cast(Arbiter, Slow())
-        await asyncio.gather(*(shell._ask_arbiter(ReadRegister()) for _ in range(4)))
-        await shell._ask_arbiter(ReadRegister())
+        agent = _agent(tmp_path)
+        agent.arbiter = cast(Arbiter, Slow())
+        await asyncio.gather(*(agent._ask_arbiter(ReadRegister()) for _ in range(4)))
+        await agent._ask_arbiter(ReadRegister())
 
     asyncio.run(run())
     assert len(asked) == 2
@@ -256,15 +256,15 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
-    monkeypatch.setattr("farmd.mirror.node.shell._CLAIM_DELAY_S", 0.2)
+    monkeypatch.setattr("farmd.mirror.node.agent._CLAIM_DELAY_S", 0.2)
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), Occasion.ALONE), ordered=False)
 
     async def run() -> None:
-        primary, peer = _shell(tmp_path), _shell(tmp_path)
+        primary, peer = _agent(tmp_path), _agent(tmp_path)
         arbiter = AsyncMock()
         primary.arbiter = cast(Arbiter, arbiter)
         peer.peer.control = connection = _Connection()
-        await NodeCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
+        await AgentCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
         assert connection.lost
         (said,) = connection.said
         primary.peer.handlers[said[KIND]](said)
@@ -288,11 +288,11 @@ def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
     tmp_path: Path, epoch: int, holder: int, is_replaced: bool
 ) -> None:
     async def check() -> None:
-        shell = _shell(tmp_path)
+        agent = _agent(tmp_path)
         register = Register(Generation(epoch, 7), NodeId(holder))
-        shell.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
-        shell.peer.control = connection = _Connection()
-        assert await NodeCalls(shell).answer("is-replaced", {}) == {"data": is_replaced}
+        agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+        agent.peer.control = connection = _Connection()
+        assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": is_replaced}
         assert bool(connection.lost) == is_replaced
 
     asyncio.run(check())
@@ -300,14 +300,14 @@ def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
 
 def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
     async def check() -> None:
-        shell = _shell(tmp_path)
+        agent = _agent(tmp_path)
         (tmp_path / RECORDS).mkdir()
-        shell.journal.clear()
-        assert shell.journal.recover(is_new=False)
+        agent.journal.clear()
+        assert agent.journal.recover(is_new=False)
         dead = SimpleNamespace(do=AsyncMock(side_effect=KernelError("the data path", "it has ended", "Wait")))
-        shell.primary._child, shell.primary._mounted = cast(ChildProcess, dead), True
-        await shell._carry_out(MarkEverything())
-        assert not shell.journal.recover(is_new=False)
+        agent.primary._child, agent.primary._mounted = cast(ChildProcess, dead), True
+        await agent._carry_out(MarkEverything())
+        assert not agent.journal.recover(is_new=False)
 
     asyncio.run(check())
 
@@ -316,11 +316,11 @@ def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
     """It would take the place of the resync, and nobody would throttle that any more, or see its progress."""
 
     async def check() -> None:
-        shell = _shell(tmp_path)
-        shell.resync.running = resync = RunningWork("resync")
+        agent = _agent(tmp_path)
+        agent.resync.running = resync = RunningWork("resync")
         with pytest.raises(KernelError, match="a resync goes on"):
-            await shell.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
-        assert shell.resync.running is resync
+            await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
+        assert agent.resync.running is resync
 
     asyncio.run(check())
 
@@ -328,14 +328,14 @@ def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
 def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> None:
     async def story() -> None:
         save(tmp_path, replace(CONFIG, arbiter="file:/new"))
-        shell = _shell(tmp_path)
-        shell.config = replace(CONFIG, arbiter="file:/lost")
+        agent = _agent(tmp_path)
+        agent.config = replace(CONFIG, arbiter="file:/lost")
         whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), uptodate=True)
-        shell.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
-        shell.core.handle(0, Recovered(True))
-        shell.core.handle(0, Ordered(Promote()))
-        assert shell.core.phase is MirrorPhase.CLAIMING
-        await AddressWatch(shell, tmp_path)._look()
-        assert (shell.config.arbiter, shell.core.phase) == ("file:/new", MirrorPhase.WAITING)
+        agent.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
+        agent.core.handle(0, Recovered(True))
+        agent.core.handle(0, Ordered(Promote()))
+        assert agent.core.phase is MirrorPhase.CLAIMING
+        await AddressWatch(agent, tmp_path)._look()
+        assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
     asyncio.run(story())

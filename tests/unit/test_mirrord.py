@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shell's own files and answers, without a mount or a second node."""
+"""The agent's own files and answers, without a mount or a second node."""
 
 from __future__ import annotations
 

@@ -19,27 +19,27 @@ from farmd.base.errors import FarmError
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, load
 from farmd.mirror.node.addresses import AddressWatch
-from farmd.mirror.node.calls import ORDER_S, NodeCalls
-from farmd.mirror.node.nodefiles import NodeFiles
-from farmd.mirror.node.shell import Shell
+from farmd.mirror.node.agent import Agent
+from farmd.mirror.node.agentfiles import AgentFiles
+from farmd.mirror.node.calls import ORDER_S, AgentCalls
 from farmd.mirror.protocol.orders import Stop
 
 
 async def _run(folder: Path) -> None:
     config = load(folder)
-    shell = Shell(config, folder, NodeFiles(config, folder))
-    running = asyncio.create_task(shell.run())
+    agent = Agent(config, folder, AgentFiles(config, folder))
+    running = asyncio.create_task(agent.run())
     ended = asyncio.Event()
     running.add_done_callback(lambda _: ended.set())
     stopping: list[asyncio.Task[None]] = []
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(
-            number, lambda: stopping.append(asyncio.create_task(shell.order(Stop(), ORDER_S)))
+            number, lambda: stopping.append(asyncio.create_task(agent.order(Stop(), ORDER_S)))
         )
-    server = LineServer(folder / SOCKET, NodeCalls(shell).answer)
+    server = LineServer(folder / SOCKET, AgentCalls(agent).answer)
     await server.start()
-    shell.on_event = server.publish
-    watch = asyncio.create_task(AddressWatch(shell, folder).run())
+    agent.on_event = server.publish
+    watch = asyncio.create_task(AddressWatch(agent, folder).run())
     await ended.wait()
     watch.cancel()
     await server.close()

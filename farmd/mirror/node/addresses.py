@@ -19,7 +19,7 @@ from farmd.base.line import Message
 from farmd.config.mirrorfile import load
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import arbiters
-from farmd.mirror.node.shell import Shell
+from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.events import RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase
@@ -33,12 +33,12 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 class AddressWatch:
     """Reads the node's `mirror.toml` every two seconds, and the register when that may have changed."""
 
-    def __init__(self, shell: Shell, folder: Path) -> None:
-        self._shell, self._folder = shell, folder
+    def __init__(self, agent: Agent, folder: Path) -> None:
+        self._agent, self._folder = agent, folder
         self._peer_arbiter = ""
         """The arbiter that the peer asks."""
         self._read_at_s = 0.0
-        shell.peer.handlers["register"] = self._hear
+        agent.peer.handlers["register"] = self._hear
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -51,9 +51,9 @@ class AddressWatch:
         self._peer_arbiter = str(message["place"])
 
     async def _look(self) -> None:
-        shell, new = self._shell, await asyncio.to_thread(load, self._folder)
-        shell.config = shell.peer.config = replace(shell.config, peer=new.peer)
-        now, control, wanted = shell.core.status(), shell.peer.control, new.arbiter
+        agent, new = self._agent, await asyncio.to_thread(load, self._folder)
+        agent.config = agent.peer.config = replace(agent.config, peer=new.peer)
+        now, control, wanted = agent.core.status(), agent.peer.control, new.arbiter
         if control is None:
             self._peer_arbiter = ""
         # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
@@ -61,23 +61,23 @@ class AddressWatch:
         may_change = now.phase in _NOT_PRIMARY or (
             (is_alone or self._peer_arbiter == wanted) and now.record.claim is None
         )
-        if wanted != shell.config.arbiter and may_change:
-            shell.config = replace(shell.config, arbiter=wanted)
-            shell.arbiter = arbiters.make(shell.config, shell.folder, shell.files.keys)
+        if wanted != agent.config.arbiter and may_change:
+            agent.config = replace(agent.config, arbiter=wanted)
+            agent.arbiter = arbiters.make(agent.config, agent.folder, agent.files.keys)
             self._read_at_s = 0.0
-            if shell.arbiter_silence() is not None:
-                shell.trouble = ""  # it said that the old arbiter does not answer
+            if agent.arbiter_silence() is not None:
+                agent.trouble = ""  # it said that the old arbiter does not answer
             if now.record.uptodate:
-                shell.arbiter.follow(now.record.generation)
-            shell.core.arbiter_changed(wanted == "operator")
+                agent.arbiter.follow(now.record.generation)
+            agent.core.arbiter_changed(wanted == "operator")
         if control is not None:
             # Only a peer with an older farmd reads `wants`. Without it, that peer assumes that this node cannot use a
             # `voters:` arbiter.
-            control.say({KIND: "register", "place": shell.config.arbiter, "wants": new.arbiter})
-        if shell.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == shell.config.arbiter):
+            control.say({KIND: "register", "place": agent.config.arbiter, "wants": new.arbiter})
+        if agent.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == agent.config.arbiter):
             return
         if time.monotonic() >= self._read_at_s:
-            register = await shell.arbiter.read()
-            shell.post(RegisterRead(register))
+            register = await agent.arbiter.read()
+            agent.post(RegisterRead(register))
             is_right = register.generation == now.record.generation
             self._read_at_s = time.monotonic() + _READ_S * is_right

@@ -16,10 +16,10 @@ from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top, users, users_of_device
 from farmd.mirror.datapath.packing import pack
+from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only
 from farmd.mirror.node.primary import DRAIN_S, FORCED_DRAIN_S
-from farmd.mirror.node.shell import Shell
-from farmd.mirror.node.status import node_status
+from farmd.mirror.node.status import agent_status
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.resync.checksum import PassMode
 
@@ -28,14 +28,14 @@ _PACK_S = 20.0
 """An order waits for so long while files move into the image."""
 
 
-class NodeCalls:
+class AgentCalls:
     """Handles the calls that come over `farmd.base.line`."""
 
-    def __init__(self, shell: Shell) -> None:
-        self._shell = shell
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
         self._tasks = Tasks()
         self._packing: asyncio.Task[None] | None = None
-        shell.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
+        agent.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
 
     async def answer(self, what: str, arguments: Message) -> Message:
         """Answer `status` or `is-replaced`, carry out an `order` (`verb`, `body`), or `hold` a secondary's copy (`ms`).
@@ -43,25 +43,25 @@ class NodeCalls:
         `written` tells where the stream has changed a secondary's files. Raises FarmError.
         """
         if what == "status":
-            return {"data": await node_status(self._shell)}
+            return {"data": await agent_status(self._agent)}
         if what == "is-replaced":
             return {"data": await self._is_replaced()}
         if what == "order":
             return {"data": await self._carry_out(arguments["verb"], arguments["body"])}
         if what == "hold":
-            await self._shell.secondary.hold(int(arguments["ms"]))
+            await self._agent.secondary.hold(int(arguments["ms"]))
             return {}
         if what == "written":
-            return {"data": await self._shell.secondary.written()}
+            return {"data": await self._agent.secondary.written()}
         raise FarmError("the mirror's node", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
         """Whether the register says that the peer has taken over. Then this node hangs up, and so steps down."""
-        shell = self._shell
-        register = await shell.arbiter.read()
-        is_newer = register.generation.epoch > shell.core.record.generation.epoch
-        if is_replaced := is_newer and register.holder != shell.config.node:
-            shell.peer.drop("it has taken over, says the arbiter")
+        agent = self._agent
+        register = await agent.arbiter.read()
+        is_newer = register.generation.epoch > agent.core.record.generation.epoch
+        if is_replaced := is_newer and register.holder != agent.config.node:
+            agent.peer.drop("it has taken over, says the arbiter")
         return is_replaced
 
     def _hear_question(self, question: Message) -> None:
@@ -80,53 +80,53 @@ class NodeCalls:
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
         if verb in ("swap", "verify", "diff"):
-            await self._shell.primary.refuse_if_moved()  # The node looks by itself only once a second.
+            await self._agent.primary.refuse_if_moved()  # The node looks by itself only once a second.
         if verb in ("verify", "diff"):
-            shell, repair = self._shell, bool(body.get("repair"))
-            connected = shell.peer.control is not None
-            job = await shell.comparisons.begin(PassMode[verb.upper()], ORDER_S, connected=connected, repair=repair)
+            agent, repair = self._agent, bool(body.get("repair"))
+            connected = agent.peer.control is not None
+            job = await agent.comparisons.begin(PassMode[verb.upper()], ORDER_S, connected=connected, repair=repair)
             return {"text": f"{verb} has begun", "job": job.number}
         if verb == "resync" and "rate_bytes_s" in body:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
-            self._shell.peer.say({KIND: "takes-over"})
-            self._shell.peer.drop("the farm has lost its server")
+            self._agent.peer.say({KIND: "takes-over"})
+            self._agent.peer.drop("the farm has lost its server")
             return {"text": _DONE[verb]}
         if verb in _QUESTIONS:
-            self._shell.peer.say({KIND: _QUESTIONS[verb]})
+            self._agent.peer.say({KIND: _QUESTIONS[verb]})
             return {"text": _DONE[verb]}
         order = self._order(verb, body)
         if isinstance(order, Demote | Stop):
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb)
-            self._shell.primary.drain_s = FORCED_DRAIN_S if body.get("force") else DRAIN_S
+            self._agent.primary.drain_s = FORCED_DRAIN_S if body.get("force") else DRAIN_S
         if isinstance(order, Promote):
             order = await self._prepared(order)
-        await self._shell.order(order, ORDER_S)
+        await self._agent.order(order, ORDER_S)
         return {"text": _DONE[verb]}
 
     async def _prepared(self, order: Promote) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
-        shell = self._shell
-        if (silence := shell.arbiter_silence()) is not None:
+        agent = self._agent
+        if (silence := agent.arbiter_silence()) is not None:
             raise silence
-        await shell.primary.keep_covered()
-        if not shell.primary.is_mounted:
-            await asyncio.to_thread(refuse_read_only, shell.config, shell.folder)
+        await agent.primary.keep_covered()
+        if not agent.primary.is_mounted:
+            await asyncio.to_thread(refuse_read_only, agent.config, agent.folder)
         await self._wait_for_a_primary()
-        is_first = shell.core.record.is_blank and order.accept is not Accept.NOTHING and not shell.secondary.receiving
-        if shell.config.image_bytes and is_first:
+        is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
+        if agent.config.image_bytes and is_first:
             await self._pack()
-        if shell.core.record.half_synced:
-            await shell.snapshot.check()
-        order = replace(order, has_whole_state=shell.can_go_back)
+        if agent.core.record.half_synced:
+            await agent.snapshot.check()
+        order = replace(order, has_whole_state=agent.can_go_back)
         if order.accept is Accept.STALE and order.has_whole_state:
-            await shell.restore_snapshot()
+            await agent.restore_snapshot()
         return order
 
     async def _pack(self) -> None:
         """Move this node's files into the image. Raises FarmError; after TimedOut the work goes on."""
-        config, folder = self._shell.config, self._shell.folder
+        config, folder = self._agent.config, self._agent.folder
         if self._packing is None:
             bare = backing(folder, config.directories[0])
             self._packing = asyncio.create_task(asyncio.to_thread(pack, bare, config.image_bytes, folder))
@@ -143,8 +143,8 @@ class NodeCalls:
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
         """
         # If this node's own data path has died, the core learns that before the order.
-        await self._shell.primary.stats()
-        control, hello = self._shell.peer.control, self._shell.peer.hello
+        await self._agent.primary.stats()
+        control, hello = self._agent.peer.control, self._agent.peer.hello
         if control is not None and hello is not None and hello.primary:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ORDER_S / 2):
@@ -153,7 +153,7 @@ class NodeCalls:
     async def _limit(self, rate_bytes_s: object) -> Message:
         if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
             raise BadRequest("rate_bytes_s", f"{rate_bytes_s!r} is no number of bytes", "Give 0 or more bytes a second")
-        await self._shell.resync.limit(rate_bytes_s)
+        await self._agent.resync.limit(rate_bytes_s)
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"a resync {limit} from now on"}
 
@@ -173,16 +173,16 @@ class NodeCalls:
 
     def _refuse_if_in_use(self, verb: str) -> None:
         """Raise Refused if programs have files open in the directory, which is about to be unmounted."""
-        config = self._shell.config
-        if not self._shell.primary.is_mounted:
+        config = self._agent.config
+        if not self._agent.primary.is_mounted:
             return
         step = "Stop them first; with --force their files end with errors"
         for path in config.paths:
             if found := users(path):
                 raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)
         # After `umount -l` the files of a program have no path here any more.
-        image = self._shell.files.image
-        for device in filter(None, (top(self._shell.folder / POINT).device, image.device() if image else "")):
+        image = self._agent.files.image
+        for device in filter(None, (top(self._agent.folder / POINT).device, image.device() if image else "")):
             if found := users_of_device(device):
                 raise Refused(verb, f"the mirror's files are in use by {', '.join(found)}", step)
 

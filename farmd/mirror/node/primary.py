@@ -20,8 +20,8 @@ from farmd.mirror.datapath import covers, directories
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import bind, is_ours
+from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
-from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import News, Tell
@@ -52,7 +52,7 @@ class PrimarySide:
         self,
         config: MirrorConfig,
         folder: Path,
-        files: NodeFiles,
+        files: AgentFiles,
         take_child: Callable[[], Awaitable[ChildProcess]],
         post: Callable[[Event], None],
         peer: MirrorPeer,

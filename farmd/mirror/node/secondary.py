@@ -35,8 +35,8 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
-from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
@@ -55,7 +55,7 @@ class SecondarySide:
     def __init__(
         self,
         config: MirrorConfig,
-        files: NodeFiles,
+        files: AgentFiles,
         take_child: Callable[[], Awaitable[ChildProcess]],
         peer: MirrorPeer,
         journal: NodeJournal,

@@ -12,8 +12,8 @@ from typing import Any
 from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full
-from farmd.mirror.node.shell import Shell
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PHASES, PassProgress
@@ -27,18 +27,18 @@ Had the peer been in sync and then been lost, the primary would have begun a new
 """
 
 
-async def node_status(shell: Shell) -> dict[str, Any]:
+async def agent_status(agent: Agent) -> dict[str, Any]:
     """What `farmctl mirror status` shows."""
     with suppress(TimeoutError):  # A long look goes on, and a later status shows its result.
         async with asyncio.timeout(_LOOK_S):
-            await shell.snapshot.look()
-    status, config = shell.core.status(), shell.config
-    if status.phase is MirrorPhase.PRIMARY and shell.is_mounting:  # Whoever reads "primary" starts the application.
+            await agent.snapshot.look()
+    status, config = agent.core.status(), agent.config
+    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Whoever reads "primary" starts the application.
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
-            await shell.primary.stats()
-    stats = shell.primary.last_stats
+            await agent.primary.stats()
+    stats = agent.primary.last_stats
     in_sync = status.phase is MirrorPhase.SECONDARY or (
         status.phase is MirrorPhase.PRIMARY and status.peer_sync is PeerSync.SYNCED
     )
@@ -46,45 +46,45 @@ async def node_status(shell: Shell) -> dict[str, Any]:
         **config.identity,
         "role": status.phase.value,
         "in_sync": in_sync,
-        "why": shell.peer.barred or status.why + _snapshot(shell, status.phase),
-        "barred": bool(shell.peer.barred),
-        "trouble": shell.trouble or shell.peer.trouble,
+        "why": agent.peer.barred or status.why + _snapshot(agent, status.phase),
+        "barred": bool(agent.peer.barred),
+        "trouble": agent.trouble or agent.peer.trouble,
         "generation": str(status.record.generation),
         "uptodate": status.record.uptodate,
         "half_synced": status.record.half_synced,
-        "can_go_back": shell.can_go_back,
+        "can_go_back": agent.can_go_back,
         "split": status.split_brain,
-        "newer": _newer(shell) if status.connected and not status.split_brain else None,
+        "newer": _newer(agent) if status.connected and not status.split_brain else None,
         "full": status.full,
-        "image_full": is_image_full(config, shell.files.image),
+        "image_full": is_image_full(config, agent.files.image),
         "gate": status.gate.value,
         "ack": config.ack,
         "arbiter": config.arbiter,
         "encrypted": config.keys is not None,
-        "peer": _peer(shell, connected=status.connected),
+        "peer": _peer(agent, connected=status.connected),
         "stalls": stats.get("stalls", 0),
         "lag": {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)},
         "dirty": _dirty(stats, status.record.history) if status.phase is MirrorPhase.PRIMARY and not in_sync else None,
-        "resync": _resync(shell),
-        "pace": shell.throttle.shown(),
-        "last_resync": shell.resync.last,
-        "last_promotion_ms": shell.promotion_times.last,
-        "job": asdict(shell.comparisons.job) if shell.comparisons.job else None,
+        "resync": _resync(agent),
+        "pace": agent.throttle.shown(),
+        "last_resync": agent.resync.last,
+        "last_promotion_ms": agent.promotion_times.last,
+        "job": asdict(agent.comparisons.job) if agent.comparisons.job else None,
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
-        "copies": {each.path: str(copy(shell.folder, each)) for each in config.directories},
-        "mounted": _mounted(shell) if status.phase is MirrorPhase.PRIMARY else {},
-        "data_path_pid": shell.primary.data_path_pid,
-        "events": list(shell.events)[-10:],
+        "copies": {each.path: str(copy(agent.folder, each)) for each in config.directories},
+        "mounted": _mounted(agent) if status.phase is MirrorPhase.PRIMARY else {},
+        "data_path_pid": agent.primary.data_path_pid,
+        "events": list(agent.events)[-10:],
     }
 
 
-def _peer(shell: Shell, *, connected: bool) -> dict[str, Any]:
-    hello = shell.peer.hello
+def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
+    hello = agent.peer.hello
     return {
         "connected": connected,
-        "trouble": shell.peer.trouble,
-        "address": shell.config.peer,
+        "trouble": agent.peer.trouble,
+        "address": agent.config.peer,
         "primary": hello.primary if hello else None,
         "uptodate": hello.uptodate if hello else None,
         "generation": str(hello.generation) if hello else None,
@@ -92,29 +92,29 @@ def _peer(shell: Shell, *, connected: bool) -> dict[str, Any]:
     }
 
 
-def _newer(shell: Shell) -> str | None:
+def _newer(agent: Agent) -> str | None:
     """Which copy has data that the other lacks; None if the peer has not said what it has."""
-    mine, theirs = shell.core.record, shell.peer.hello
+    mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
     return newer(mine.generation if mine.uptodate else None, theirs.generation if theirs.uptodate else None)
 
 
-def _snapshot(shell: Shell, phase: MirrorPhase) -> str:
+def _snapshot(agent: Agent, phase: MirrorPhase) -> str:
     """Tell people whether a half-synced copy has a snapshot of its last whole state."""
-    if shell.core.record.uptodate or shell.core.record.generation == BLANK:
+    if agent.core.record.uptodate or agent.core.record.generation == BLANK:
         return ""
-    if (kept := shell.snapshot.record) is not None:
+    if (kept := agent.snapshot.record) is not None:
         return f"; its last whole state ({kept.generation}) is kept: promote --accept stale takes it back"
-    if shell.snapshot.untouched_record is not None:
+    if agent.snapshot.untouched_record is not None:
         return "; nothing has changed here yet, so this copy is still whole"
     only_one = "; until that ends there is only one whole copy" if phase is MirrorPhase.TARGET else ""
-    return only_one + (f"; {shell.snapshot.lost}" if shell.snapshot.lost else "")
+    return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 
 
-def _mounted(shell: Shell) -> dict[str, str]:
+def _mounted(agent: Agent) -> dict[str, str]:
     """The device mounted at each directory. If a program sees another device there, its writes are not replicated."""
-    return {str(path): top(path).device for path in shell.config.paths}
+    return {str(path): top(path).device for path in agent.config.paths}
 
 
 def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
@@ -127,8 +127,8 @@ def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
     }
 
 
-def _resync(shell: Shell) -> dict[str, Any] | None:
-    work, progress = shell.resync.running, shell.resync.progress() or shell.secondary.progress
+def _resync(agent: Agent) -> dict[str, Any] | None:
+    work, progress = agent.resync.running, agent.resync.progress() or agent.secondary.progress
     if work is None and progress is None:
         return None
     seconds = time.monotonic() - work.began if work else 0.0

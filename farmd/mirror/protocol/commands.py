@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the core tells its shell (`farmd.mirror.node`) to do.
+"""What the core tells its agent (`farmd.mirror.node`) to do.
 
-The shell carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
+The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
 on return" is on the disk before the next command begins. Other commands only start some work, and the next command does
 not wait for that work. An event tells the core when it has ended (`farmd.mirror.protocol.events`).
 """
@@ -210,7 +210,7 @@ class OrderRefused:
 
 
 @dataclass(frozen=True, slots=True)
-class StopNode:
+class StopAgent:
     """This node is stopped."""
 
 
@@ -237,5 +237,5 @@ Command = (
     | Tell
     | OrderDone
     | OrderRefused
-    | StopNode
+    | StopAgent
 )

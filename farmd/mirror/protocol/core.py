@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides for one node of a mirror when it may be primary and when its copy may be trusted. No files, no clocks.
 
-**Words.** *Shell*: the process around this core (`farmd.mirror.node`); it carries out the core's commands. *Record*:
+**Words.** *Agent*: the process around this core (`farmd.mirror.node`); it carries out the core's commands. *Record*:
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
 counts. *Claim*: a request to the arbiter to change the register by compare-and-swap.
@@ -11,7 +11,7 @@ counts. *Claim*: a request to the arbiter to change the register by compare-and-
 most one node acknowledges writes without its peer. After a resync both copies are equal. When both nodes and the
 arbiter run, one node can be promoted.
 
-**Assumptions.** What the shell reports as durable is durable. There is one register, and its epoch only rises. Messages
+**Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
 may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead.
 
@@ -52,7 +52,7 @@ from dataclasses import replace
 
 from farmd.mirror.protocol import claims, execution, resigning, source, target
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Command, Connect, Disconnect, News, Recover, StopNode
+from farmd.mirror.protocol.commands import Command, Connect, Disconnect, News, Recover, StopAgent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
@@ -84,7 +84,7 @@ from farmd.mirror.protocol.status import MirrorStatus, status_of
 
 
 class MirrorCore:
-    """One node's core. `handle` and `tick` take the time and return the commands for the shell, in order."""
+    """One node's core. `handle` and `tick` take the time and return the commands for the agent, in order."""
 
     def __init__(self, settings: MirrorSettings, record: MirrorRecord | None, draw_tag: Callable[[], int]) -> None:
         """`record` is what the node's disk holds; None if this node was never part of the mirror."""
@@ -95,7 +95,7 @@ class MirrorCore:
         self._state.out.append(Recover())
 
     def handle(self, now_ns: int, event: Event) -> list[Command]:
-        """Something has happened: returns what the shell must do about it."""
+        """Something has happened: returns what the agent must do about it."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED or self._is_late(event):
             return self._commands(now_ns)
@@ -165,7 +165,7 @@ class MirrorCore:
         return min(state.claim_at_ns, state.step_down_at_ns, state.peer_due_ns)
 
     def arbiter_changed(self, by_operator: bool) -> None:
-        """The shell asks another arbiter from now on. `by_operator`: see `MirrorSettings`."""
+        """The agent asks another arbiter from now on. `by_operator`: see `MirrorSettings`."""
         state = self._state
         state.settings = replace(state.settings, by_operator=by_operator)
         if state.phase is MirrorPhase.CLAIMING:
@@ -186,7 +186,7 @@ class MirrorCore:
 
     @property
     def record(self) -> MirrorRecord:
-        """What is durable once the shell has executed all commands returned so far."""
+        """What is durable once the agent has executed all commands returned so far."""
         return self._state.record
 
     # ---- events ----
@@ -323,7 +323,7 @@ class MirrorCore:
             state.out.append(Disconnect(state.session, "this node stops"))
             state.session = None
         out, state.out = state.out, []
-        return sorted(out, key=lambda command: isinstance(command, StopNode))
+        return sorted(out, key=lambda command: isinstance(command, StopAgent))
 
 
 def _verdict(ended: VerifyEnded) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the shell tells the core. `session` is the number of a connection; the core ignores events of earlier ones."""
+"""What the agent tells the core. `session` is the number of a connection; the core ignores events of earlier ones."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ class CopyIsIntact:
 
     record: MirrorRecord
     from_snapshot: bool
-    """The shell has taken the copy back to its last whole state. False: the resync had not changed anything yet."""
+    """The agent has taken the copy back to its last whole state. False: the resync had not changed anything yet."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims, refusals, source
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Checkpoint, Disconnect, News, StopNode, StopReceiving, StopServing
+from farmd.mirror.protocol.commands import Checkpoint, Disconnect, News, StopAgent, StopReceiving, StopServing
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.orders import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
@@ -55,7 +55,7 @@ def _halt(state: MirrorState, order: Stop) -> None:
     state.claim_at_ns = state.peer_due_ns = state.step_down_at_ns = FAR_NS
     state.done(order)
     state.tell(News.STOPPED, "this node is stopped")
-    state.out.append(StopNode())
+    state.out.append(StopAgent())
 
 
 def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:

@@ -114,7 +114,7 @@ class MirrorState:
 
     settings: MirrorSettings
     record: MirrorRecord
-    """The record is durable once the shell has carried out the commands in `out`."""
+    """The record is durable once the agent has carried out the commands in `out`."""
     draw_tag: Callable[[], int]
     """Returns 64 random bits, not 0: the tag of a generation that this node begins."""
     out: list[Command] = field(default_factory=list)
@@ -189,7 +189,7 @@ class MirrorState:
         return "its disk failed a write" if self.disk_failed else f"a resync from {self.peer_name} was interrupted"
 
     def persist(self, **changes: Any) -> None:
-        """Change the record. The shell makes it durable before it carries out any later command."""
+        """Change the record. The agent makes it durable before it carries out any later command."""
         self.record = replace(self.record, **changes)
         self.out.append(Persist(self.record))
 
@@ -229,7 +229,7 @@ class MirrorState:
         )
 
     def flush(self) -> None:
-        """Have the shell sync this copy to its disk."""
+        """Have the agent sync this copy to its disk."""
         self.last_flush += 1
         self.out.append(Flush(self.last_flush))
 

@@ -27,7 +27,7 @@ def draw_aim(history: History) -> Script:
 
 
 def switch(history: History) -> Script:
-    """The primary's shell stalls right after `Done`, the stream breaks, and the primary dies (rule 6)."""
+    """The primary's agent stalls right after `Done`, the stream breaks, and the primary dies (rule 6)."""
     world = history.world
     first, second = _pair(history)
     world.notice(second)
@@ -148,7 +148,7 @@ def late_room(history: History) -> Script:
 
 
 def torn(history: History) -> Script:
-    """The target's shell stalls when the resync has overwritten something, and then its power goes (rule 5).
+    """The target's agent stalls when the resync has overwritten something, and then its power goes (rule 5).
 
     The arbiter cannot be reached. So the register stays at the old generation, and only the target's record shows that
     its copy is not to be trusted.

@@ -24,7 +24,7 @@ from farmd.mirror.protocol.commands import (
 )
 from farmd.mirror.protocol.orders import Accept, Demote, Promote, ResyncOrder, Stop, VerifyOrder
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from tests.sim.mirror import shell
+from tests.sim.mirror import agent
 from tests.sim.mirror.datapath import Op, SimDataPath
 from tests.sim.mirror.disk import CELLS, Cell
 from tests.sim.mirror.jobs import make_room
@@ -109,7 +109,7 @@ class History:
             world.connect()
             world.arbitrate()
             world.time_out(host)
-        elif data_path is not None and not self._shell(host, draw):
+        elif data_path is not None and not self._agent(host, draw):
             self._data_path(host, data_path, draw)
 
     def _counted_step(self) -> None:
@@ -118,12 +118,12 @@ class History:
         if self.steps % LOOK == 0:
             self.served += LOOK * self.world.serving()
 
-    def _shell(self, host: Host, draw: float) -> bool:
+    def _agent(self, host: Host, draw: float) -> bool:
         """Let a command, an event or a frame go on. Returns False if none waited."""
         if draw < 0.30:
-            return shell.act(host) or shell.think(host)
+            return agent.act(host) or agent.think(host)
         if draw < 0.38:
-            return shell.think(host) or shell.act(host)
+            return agent.think(host) or agent.act(host)
         return draw < 0.60 and self.world.deliver(host)
 
     def _data_path(self, host: Host, data_path: SimDataPath, draw: float) -> None:

@@ -50,7 +50,7 @@ class SendBitmap:
 
 
 Step = Command | FlushEnd | LossHandled | SendBitmap
-"""What a node's shell does in one step."""
+"""What a node's agent does in one step."""
 
 
 @dataclass(slots=True, eq=False)
@@ -71,7 +71,7 @@ class Host:
     arbiter: bool = True
     """Whether the arbiter can be reached."""
     stalled: bool = False
-    """The shell gets no processor time; data path and network go on."""
+    """The agent gets no processor time; data path and network go on."""
     slow: bool = False
     """Flushes do not end."""
     repairing: bool = False

@@ -5,7 +5,7 @@
                                         ^                                                |
                                         '------------ tasks that end with an event ------'
 
-The core (`farmd.mirror.protocol.core`) decides and does no I/O. `Shell._step` takes one event out of the queue, asks
+The core (`farmd.mirror.protocol.core`) decides and does no I/O. `Agent._step` takes one event out of the queue, asks
 the core, and carries out its commands: no two events are handled at once, and a command begins when the one before it
 has ended. What takes long (a resync, a claim, a checkpoint) is only begun. It goes on as a task, and puts an event into
 the queue when it ends.
@@ -35,9 +35,9 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
 from farmd.mirror.node import arbiters, disk
+from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
-from farmd.mirror.node.nodefiles import NodeFiles
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.promotion_times import PromotionTimes
@@ -61,10 +61,10 @@ _FAILED_BEFORE = "it accepted writes, and reported an error later"
 _log = logging.getLogger(__name__)
 
 
-class Shell:
+class Agent:
     """One node: the core, the parts that do its work, and the loop between them."""
 
-    def __init__(self, config: MirrorConfig, folder: Path, files: NodeFiles) -> None:
+    def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config, self.folder, self.files = config, folder, files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
@@ -219,7 +219,7 @@ class Shell:
                 self._answer_order(command.order, self._mount_error)
             case do.OrderRefused():
                 self._answer_order(command.order, command.error)
-            case do.StopNode():
+            case do.StopAgent():
                 self._halted = True
 
     # ---- what commands do: record and register ----

@@ -16,7 +16,7 @@ from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 
 
-class NodeFiles:
+class AgentFiles:
     """What a node has open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's shell in the model: it gives the core one event at a time, and carries out one command a step, in order.
+"""A node's agent in the model: it gives the core one event at a time, and carries out one command a step, in order.
 
-It is stricter with the core than the real shell: it may hand over an event while commands of earlier ones still wait.
+It is stricter with the core than the real agent: it may hand over an event while commands of earlier ones still wait.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from farmd.mirror.protocol.commands import (
     StartReceiving,
     StartResync,
     StartServing,
-    StopNode,
+    StopAgent,
     StopReceiving,
     StopServing,
     Tell,
@@ -103,7 +103,7 @@ def _execute(host: Host, command: Step) -> None:
             host.world.counts["refused"] += isinstance(command, OrderRefused)
         case Tell():
             pass
-        case StopNode():
+        case StopAgent():
             host.world.switch_off(host)
         case _:
             _data_path_command(host, data_path, command)
