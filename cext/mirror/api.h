@@ -104,7 +104,7 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t se
 // mirror_refuse() makes them and all later changes fail.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
-// Suspends changes: new ones wait, and this returns when none is under way. The tree then stands still for the last
+// Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still for the last
 // round of a resync and the attach after it, until mirror_thaw or mirror_stop.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
@@ -188,7 +188,7 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 int receiver_run(const struct receiver_config *config, struct receiver_result *result);
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
 // resumes at once.
-void receiver_hold(uint32_t ms);
+void receiver_pause(uint32_t ms);
 // Puts the numbers of at most `room` zones that streams have written into `zones`, and forgets them. Returns how many.
 uint32_t receiver_written(uint32_t *zones, uint32_t room);
 

@@ -102,7 +102,7 @@ int receiver_fail(struct receiver *receiver, int code, const char *why); // retu
 // Applies what has arrived, or waits a little for more. False: the stream is over.
 bool receiver_take_in(struct receiver *receiver);
 
-// hold.c: a thread may change the copy only between these two calls.
+// pause.c: a thread may change the copy only between these two calls.
 void apply_begin(void);
 void apply_end(void);
 // To be called after a file's contents have changed.

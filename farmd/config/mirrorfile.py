@@ -78,9 +78,9 @@ class MirrorConfig:
     peer_timeout_s: float = 5.0
     """A peer that is silent for this long counts as lost. 1 at least."""
     hold_s: float = 30.0
-    """Operations wait this long while neither the peer nor the arbiter answers. Then they fail."""
+    """A primary steps down when neither the peer nor the arbiter has answered for this long. Suspended I/O fails."""
     freeze_s: float = 5.0
-    """The last round of a resync suspends writes for this long at most."""
+    """The last round of a resync freezes changes for this long at most."""
     rate_bytes_s: int = 0
     """Limit for what resyncs send, in bytes per second; 0: none."""
     slowdown: float = 2.0

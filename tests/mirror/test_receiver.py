@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 SOURCES = [
     "receiver.c",
-    "hold.c",
+    "pause.c",
     "threads.c",
     "intake.c",
     "apply.c",

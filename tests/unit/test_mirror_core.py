@@ -379,8 +379,8 @@ def test_operations_hang_no_longer_than_the_configured_time() -> None:
     node = _synced()
     node.handle(0, PeerLost(1))
 
-    assert StopServing(drain=False) not in node.tick(SETTINGS.hold_ns - 1)
-    assert StopServing(drain=False) in node.tick(SETTINGS.hold_ns)
+    assert StopServing(drain=False) not in node.tick(SETTINGS.step_down_ns - 1)
+    assert StopServing(drain=False) in node.tick(SETTINGS.step_down_ns)
 
 
 # ---- orders that come at a bad moment ----

@@ -205,11 +205,11 @@ class MirrorFileSystem:
         self._lib.mirror_detach(self._fs)
 
     def freeze(self) -> None:
-        """Suspend changes until `thaw`. On return no change is under way. Reads may wait, too."""
+        """Freeze changes until `thaw`. On return no change is under way. Reads may wait, too."""
         self._lib.mirror_freeze(self._fs)
 
     def thaw(self) -> None:
-        """Resume the changes that `freeze` has suspended."""
+        """End the freeze: the changes that have waited begin."""
         self._lib.mirror_thaw(self._fs)
 
     def nameless(self) -> set[bytes]:

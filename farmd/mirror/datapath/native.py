@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls small functions of `cext/mirror`: they match exclusions, hash blocks, make holes in files, hold a copy."""
+"""Calls small functions of `cext/mirror`: they match exclusions, hash blocks, make holes in files, pause streams."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 ZONE_BYTES, ZONES = 1 << 16, 1 << 24
-"""As in `cext/mirror/hold.c`. In a larger file, zones that are `ZONES` apart have the same number."""
+"""As in `cext/mirror/pause.c`. In a larger file, zones that are `ZONES` apart have the same number."""
 MOST_ZONES = 8192
 
 
@@ -53,9 +53,9 @@ def punch(fd: int, offset: int, length: int) -> None:
     checked(library()[1].mirror_punch(fd, offset, length))
 
 
-def hold_received(ms: int) -> None:
+def pause_received(ms: int) -> None:
     """Pause every stream that this process receives, for `ms` milliseconds from now; 0: resume at once."""
-    library()[1].receiver_hold(ms)
+    library()[1].receiver_pause(ms)
 
 
 def written_zones() -> list[int]:

@@ -403,7 +403,7 @@ def _settings(config: MirrorConfig) -> MirrorSettings:
         bytes.fromhex(config.mirror),
         NodeId(config.node),
         NodeId(config.other),
-        hold_ns=int(config.hold_s * _S),
+        step_down_ns=int(config.hold_s * _S),
         answer_ns=int(2 * config.peer_timeout_s * _S),
         wall_offset_ns=time.time_ns() - boot_ns(),
         by_operator=config.arbiter == "operator",

@@ -38,9 +38,10 @@ class AgentCalls:
         agent.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        """Answer `status` or `is-replaced`, carry out an `order` (`verb`, `body`), or `hold` a secondary's copy (`ms`).
+        """Answer `status` or `is-replaced`, or carry out an `order` (`verb`, `body`).
 
-        `written` tells where the stream has changed a secondary's files. Raises FarmError.
+        On a secondary, `hold` pauses the stream for `ms` milliseconds, and `written` tells where the stream has changed
+        the files. Raises FarmError.
         """
         if what == "status":
             return {"data": await agent_status(self._agent)}
@@ -49,7 +50,7 @@ class AgentCalls:
         if what == "order":
             return {"data": await self._carry_out(arguments["verb"], arguments["body"])}
         if what == "hold":
-            await self._agent.secondary.hold(int(arguments["ms"]))
+            await self._agent.secondary.pause(int(arguments["ms"]))
             return {}
         if what == "written":
             return {"data": await self._agent.secondary.written()}

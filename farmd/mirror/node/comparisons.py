@@ -13,7 +13,7 @@ from typing import Any
 from farmd.base.errors import FarmError, KernelError, TimedOut
 from farmd.base.tasks import Tasks
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_suspended, disk_errors
+from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_frozen, disk_errors
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
@@ -121,7 +121,7 @@ class Comparisons:
         """Compare while both copies are in use. Returns counters and the names that really differ.
 
         A file that is being written differs for a moment. So names that differ are compared again while changes are
-        suspended and the peer has applied all earlier ones. `repair` makes them equal in the same moment.
+        frozen and the peer has applied all earlier ones. `repair` makes them equal in the same moment.
         """
         counters, found = await self._compare_all(PassMode.VERIFY)
         if not found:
@@ -152,9 +152,9 @@ class Comparisons:
     ) -> tuple[dict[str, int], list[Difference]]:
         resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
         try:
-            async with asyncio.timeout(freeze_s), changes_suspended(primary):
+            async with asyncio.timeout(freeze_s), changes_frozen(primary):
                 await primary.settle()
-                resync.running = RunningWork("repair" if repair else "verify", suspends_changes=True)
+                resync.running = RunningWork("repair" if repair else "verify", freezes_changes=True)
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
@@ -168,7 +168,7 @@ class Comparisons:
         except TimeoutError as error:
             cause = (
                 f"{len(names)} names changed while they were compared, and could not be compared again in the "
-                f"{freeze_s:g} s for which changes may be suspended"
+                f"{freeze_s:g} s for which changes may be frozen"
             )
             raise TimedOut("verify", cause, "Try when less is written, or raise freeze_s in mirror.toml") from error
         finally:

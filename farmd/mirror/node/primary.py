@@ -265,7 +265,7 @@ class PrimarySide:
     # ---- what a resync needs ----
 
     async def freeze(self) -> None:
-        """Suspend changes. None is under way on return."""
+        """Freeze changes. None is under way on return."""
         await self._data_path().do("freeze")
 
     async def thaw(self) -> None:
@@ -332,7 +332,7 @@ class PrimarySide:
         self._paired = True
 
     async def end_stream(self) -> None:
-        """End the stream, while changes are suspended and the peer has all of them. The caller attaches a new one."""
+        """End the stream, while changes are frozen and the peer has all of them. The caller attaches a new one."""
         await self._data_path().do("detach")
 
     # ---- helpers ----

@@ -32,7 +32,7 @@ from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
-from farmd.mirror.datapath.native import hold_received, written_zones
+from farmd.mirror.datapath.native import pause_received, written_zones
 from farmd.mirror.node.background import Background, Message
 from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
@@ -61,7 +61,7 @@ class Receiving:
             "pace-pass": self._pace_pass,
             "receive-resync": self._receive_resync,
             "receive": lambda order, fds: self._streaming.begin(lambda fd: self._apply(fd, order), fds[0]),
-            "hold": lambda order, _: hold_received(order["ms"]),
+            "hold": lambda order, _: pause_received(order["ms"]),
             "written": lambda _, __: {"zones": written_zones()},
         }
 
@@ -73,7 +73,7 @@ class Receiving:
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
         os.write(self._stop_write, b"x")
-        hold_received(0)
+        pause_received(0)
         for work in (self._passing, self._resyncing, self._streaming):
             work.wait()
 

@@ -3,7 +3,7 @@
 
 If the activity logs of both nodes say what differs, the data path sends only that (`farmd.mirror.resync.logresync`).
 Otherwise the checksum engine compares both copies in several passes. Applications write meanwhile, but each pass finds
-less than the one before. During the last pass changes are suspended. Then both copies are equal, and the stream is
+less than the one before. During the last pass changes are frozen. Then both copies are equal, and the stream is
 attached: every later change goes to both nodes.
 """
 
@@ -60,7 +60,7 @@ class RunningWork:
     bytes_moved: int = 0
     """Bytes of contents that finished passes have sent."""
     names_differing: int = 0
-    suspends_changes: bool = False
+    freezes_changes: bool = False
     """Applications wait for this pass, so its speed is not limited."""
 
 
@@ -99,7 +99,7 @@ class Resync:
     @property
     def may_be_throttled(self) -> bool:
         """Whether a resync or comparison runs while applications write, so that it may have to be throttled."""
-        return self.running is not None and not self.running.suspends_changes
+        return self.running is not None and not self.running.freezes_changes
 
     async def pace(self, rate_bytes_s: int) -> None:
         """Limit how fast the running work sends, and in proportion how fast both nodes read; 0: no limit."""
@@ -177,8 +177,8 @@ class Resync:
                 await self._sync(work, self._rate)
                 if time.monotonic() - began < _QUICK_S:
                     break
-            async with changes_suspended(primary):
-                work.suspends_changes = True
+            async with changes_frozen(primary):
+                work.freezes_changes = True
                 await self._last_pass(primary, work, epoch)
             self.last = {"plan": "compare", "passes": work.passes, "bytes_moved": work.bytes_moved}
             self.last |= {"names": work.names_differing, "seconds": round(time.monotonic() - work.began, 3)}
@@ -190,7 +190,7 @@ class Resync:
             async with asyncio.timeout(self.config.freeze_s):
                 counters, found = await self._sync(work, 0)
         except TimeoutError as error:
-            cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be suspended"
+            cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be frozen"
             raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
@@ -292,8 +292,8 @@ def _said_by_peer(cause: str) -> PeerError:
 
 
 @asynccontextmanager
-async def changes_suspended(primary: PrimarySide) -> AsyncIterator[None]:
-    """Suspend changes inside this context. They resume in any case."""
+async def changes_frozen(primary: PrimarySide) -> AsyncIterator[None]:
+    """Freeze changes inside this context. They thaw in any case."""
     try:
         await primary.freeze()
         yield

@@ -131,7 +131,7 @@ class SecondarySide:
             self.begin_stopping()
         await self._tasks.wait()
 
-    async def hold(self, ms: int) -> None:
+    async def pause(self, ms: int) -> None:
         """Let the primary's changes wait for `ms` milliseconds, so that this copy stays as it is; 0: go on at once.
 
         Raises Refused if this copy does not follow a primary, or something else changes it.
@@ -139,7 +139,7 @@ class SecondarySide:
         await self._following().do("hold", ms=ms)
 
     async def written(self) -> Message:
-        """The `zones` that the stream has written since the last call (`native.written_zones`). Raises as `hold`.
+        """The `zones` that the stream has written since the last call (`native.written_zones`). Raises as `pause`.
 
         They are all that has changed as long as `turn` stays the same.
         """

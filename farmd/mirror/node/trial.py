@@ -44,7 +44,7 @@ _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """Most rounds while the primary writes. A round shorter than `_SHORT_S` seconds ends them early."""
 _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
-_HOLD_S, _HOLDS = 0.8, 3
+_PAUSE_S, _PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
 _ROOM = (
     *("setpriv", "--pdeathsig", "KILL"),
@@ -80,7 +80,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
         for each in config.directories
     ]
     check_room(clones)
-    held_ms = asyncio.run(_stand_still(folder, clones))
+    paused_ms = asyncio.run(_stand_still(folder, clones))
     log = folder / "trial.log"
     with log.open("wb") as output, ExitStack() as devices:
         places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
@@ -90,7 +90,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
     told = json.loads(ended.stdout) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
     said = words[-1].strip()[:_MOST_WORDS]
-    return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "held_ms": held_ms}
+    return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "held_ms": paused_ms}
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
@@ -135,19 +135,19 @@ async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
             await zones.fetch()
             if await _round(clones, _PATIENT) < _SHORT_S:
                 break
-        for _ in range(_HOLDS):
+        for _ in range(_PAUSES):
             began_s = time.monotonic()
-            await line.ask("hold", ms=int(_HOLD_S * 1000))
+            await line.ask("hold", ms=int(_PAUSE_S * 1000))
             await zones.fetch()
             await _round(clones, _URGENT)
             took_s = time.monotonic() - began_s
             await line.ask("hold", ms=0)
-            if took_s < _HOLD_S:
+            if took_s < _PAUSE_S:
                 return round(took_s * 1000)
     finally:
         line.close()
         listening.cancel()
-    cause = f"the primary writes so much that the last changes cannot be cloned within {_HOLD_S:g} s"
+    cause = f"the primary writes so much that the last changes cannot be cloned within {_PAUSE_S:g} s"
     raise Refused("this copy", cause, "Choose a calmer hour, or use XFS or Btrfs, where a clone shares blocks")
 
 

@@ -115,7 +115,7 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
     state.peer_sync, state.peer_due_ns = PeerSync.NONE, FAR_NS
     if state.gate is AckGate.PEER:
         if state.step_down_at_ns == FAR_NS:
-            state.step_down_at_ns = now_ns + state.settings.hold_ns
+            state.step_down_at_ns = now_ns + state.settings.step_down_ns
             state.tell(News.IO_SUSPENDED, f"{state.peer_name} is lost: operations wait for the arbiter")
         claims.claim_register(state, now_ns, Occasion.ALONE)
 

@@ -35,7 +35,7 @@ class MirrorSettings:
     """If the arbiter has not answered for this long, the node asks again."""
     answer_ns: int = 10 * _S
     """The node disconnects the peer if an expected message has not come after this time."""
-    hold_ns: int = 30 * _S
+    step_down_ns: int = 30 * _S
     """If neither the peer nor the arbiter answers for this long, a primary steps down, and suspended I/O fails."""
     wall_offset_ns: int = 0
     """CLOCK_REALTIME minus CLOCK_BOOTTIME, for the dates in the history. Only people read them."""

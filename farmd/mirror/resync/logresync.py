@@ -33,7 +33,7 @@ _SYNC_BYTES = 512 << 20
 
 @dataclass(slots=True)
 class LogResyncResult:
-    """What a resync did. `held_s`: the longest time for which changes were suspended."""
+    """What a resync did. `held_s`: the longest time for which changes were frozen."""
 
     rounds: int = 0
     files: int = 0
@@ -58,8 +58,8 @@ class LogResync:
         self._keeper, self._root, self._link = keeper, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
         self._limiter = RateLimiter(time.monotonic_ns())
-        self._suspended_at: float | None = None
-        """Since when changes are suspended."""
+        self._frozen_at: float | None = None
+        """Since when changes are frozen."""
         self._round_began = 0.0
         self._sender: RoundSender
         """The sender of the current round, or of the last round."""
@@ -78,7 +78,7 @@ class LogResync:
             ResyncStep.AWAIT_APPLIED: self._await_applied,
             ResyncStep.SYNC_DISKS: self._sync_disks,
             ResyncStep.FORGET_SENT: self._forget_sent,
-            ResyncStep.SUSPEND: self._suspend,
+            ResyncStep.FREEZE: self._freeze,
             ResyncStep.ATTACH: attach,
             ResyncStep.RESUME: self._resume,
             ResyncStep.GIVE_BACK: self._keeper.give_back,
@@ -151,7 +151,7 @@ class LogResync:
 
     def _take(self) -> None:
         self._round_began = time.monotonic()
-        more: dict[str, Any] = {"suspended": self._suspended_at is not None, "excluded": self._excluded}
+        more: dict[str, Any] = {"frozen": self._frozen_at is not None, "excluded": self._excluded}
         self._sender = RoundSender(self._root, self._link, self._keeper.take(), paced=self._paced, **more)
 
     def _send(self) -> None:
@@ -171,23 +171,23 @@ class LogResync:
         with self._keeper.changing() as log:
             log.sent()
 
-    def _suspend(self) -> None:
-        self._suspended_at = time.monotonic()
+    def _freeze(self) -> None:
+        self._frozen_at = time.monotonic()
         self._keeper.fs.freeze()
         self._link.limit(self._freeze_s)  # applications must not wait longer for a silent peer
 
     def _resume(self) -> None:
-        if self._suspended_at is not None:
+        if self._frozen_at is not None:
             self._keeper.fs.thaw()
             self._link.limit(None)
-            self.result.held_s = round(max(self.result.held_s, time.monotonic() - self._suspended_at), 4)
-            self._suspended_at = None
+            self.result.held_s = round(max(self.result.held_s, time.monotonic() - self._frozen_at), 4)
+            self._frozen_at = None
 
     def _paced(self, size: int) -> None:
-        """`size` bytes were sent: wait as the rate demands. Raises TimedOut if changes are suspended for too long."""
-        if self._suspended_at is not None:
-            if time.monotonic() > self._suspended_at + self._freeze_s:
-                cause = f"its last round took longer than {self._freeze_s:g} s, for which changes may be suspended"
+        """`size` bytes were sent: wait as the rate demands. Raises TimedOut if changes are frozen for too long."""
+        if self._frozen_at is not None:
+            if time.monotonic() > self._frozen_at + self._freeze_s:
+                cause = f"its last round took longer than {self._freeze_s:g} s, for which changes may be frozen"
                 raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends")
         elif rate := self._rate_bytes_s():
             self._limiter = self._limiter.filled(time.monotonic_ns(), rate).taken(size)

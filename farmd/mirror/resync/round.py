@@ -54,7 +54,7 @@ class RoundWork:
 class RoundSender:
     """Sends one batch.
 
-    The target may lack a file although the log says that the target has it. If changes are `suspended`, this proves the
+    The target may lack a file although the log says that the target has it. If changes are `frozen`, this proves the
     log wrong. Otherwise the file may just have changed, and the next round sends it.
     """
 
@@ -64,11 +64,11 @@ class RoundSender:
         link: FrameSocket,
         batch: Batch,
         *,
-        suspended: bool,
+        frozen: bool,
         paced: Callable[[int], None],
         excluded: tuple[str, ...] = (),
     ) -> None:
-        self._root, self._link, self._batch, self._suspended = root, link, batch, suspended
+        self._root, self._link, self._batch, self._frozen = root, link, batch, frozen
         self._excluded = excluded
         self._paths = InodePaths(root, batch.last_seen)
         self._done: set[bytes] = set()
@@ -122,7 +122,7 @@ class RoundSender:
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
-        if self._suspended:
+        if self._frozen:
             shown = path.decode(errors="backslashreplace")
             cause = "by the log the peer has this file already, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")

@@ -4,7 +4,7 @@ simulator in `tests/sim/mirror`, with crashes between any two.
 
     first:   receive what the target's own log names
     rounds:  take the log -> send -> wait until it is applied -> (if it was much: sync both disks -> forget it)
-    last:    suspend changes -> take the log -> send -> wait until it is applied -> attach the stream -> resume changes
+    last:    freeze changes -> take the log -> send -> wait until it is applied -> attach the stream -> thaw changes
 
 After the last round both copies are equal, and every later change goes to both nodes. If some names of a file are not
 known, all directories are searched for them while applications go on, and another round follows.
@@ -22,7 +22,7 @@ from farmd.model.transitions import ANY, BEGIN, Transitions
 _ROUNDS = 12
 """Most rounds while applications write."""
 _LAST_ROUNDS = 4
-"""Most rounds with changes suspended. The first is enough, unless it finds a file with unknown names."""
+"""Most rounds with changes frozen. The first is enough, unless it finds a file with unknown names."""
 
 
 class ResyncStep(StrEnum):
@@ -36,7 +36,7 @@ class ResyncStep(StrEnum):
     AWAIT_APPLIED = "wait until the target has applied it"
     SYNC_DISKS = "sync both disks"
     FORGET_SENT = "remove from the log what both disks have"
-    SUSPEND = "let changes wait, and wait for those under way"
+    FREEZE = "let changes wait, and wait for those under way"
     ATTACH = "attach the stream: from now on each change goes to both nodes"
     RESUME = "let changes go on; nothing if they do"
     GIVE_BACK = "give back to the log what was taken, for the next resync"
@@ -50,8 +50,8 @@ STEP_TRANSITIONS: Transitions = {
     (BEGIN, ResyncStep.RECEIVE_BITMAP): "the target is ready",
     (ResyncStep.RECEIVE_BITMAP, ResyncStep.FIND_NAMES): "first round",
     (ResyncStep.FIND_NAMES, ResyncStep.TAKE): "a round while applications write",
-    (ResyncStep.FIND_NAMES, ResyncStep.SUSPEND): "a last round",
-    (ResyncStep.SUSPEND, ResyncStep.TAKE): "no change is under way",
+    (ResyncStep.FIND_NAMES, ResyncStep.FREEZE): "a last round",
+    (ResyncStep.FREEZE, ResyncStep.TAKE): "no change is under way",
     (ResyncStep.TAKE, ResyncStep.SEND): "the log has not overflowed",
     (ResyncStep.SEND, ResyncStep.AWAIT_APPLIED): "all is sent",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.FIND_NAMES): "next round",
@@ -102,7 +102,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             break
     for _ in range(_LAST_ROUNDS):
         yield ResyncStep.FIND_NAMES
-        yield ResyncStep.SUSPEND
+        yield ResyncStep.FREEZE
         yield from _round(progress)
         if progress.is_complete():
             yield ResyncStep.ATTACH

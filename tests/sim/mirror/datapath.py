@@ -69,7 +69,7 @@ class SimDataPath:
         """None while nothing is mounted. The journal on disk says then what the peer may lack."""
         self.state = MountState.REFUSING
         self.frozen = False
-        """Changes are suspended."""
+        """Changes are frozen."""
         self._locks = 0
         """How many jobs wait for the changes under way. Meanwhile no new one begins."""
         self.jobs: list[Job] = []

@@ -115,8 +115,8 @@ class _LogResync:
             case ResyncStep.FORGET_SENT:
                 self._log.sent()
                 self._log.write_to(data_path.host.journal)
-            case ResyncStep.SUSPEND:
-                yield from _suspend(data_path)
+            case ResyncStep.FREEZE:
+                yield from _freeze(data_path)
             case ResyncStep.ATTACH:
                 while not data_path.frozen and self._random.random() < 0.95:
                     yield  # Changes come between.
@@ -161,7 +161,7 @@ def _by_comparing(data_path: SimDataPath, session: int) -> Job:
         _log(data_path, session)
         data_path.send("zone", data_path.contents({zone for zone, _ in CELLS if zone.handle == handle}))
         yield
-    yield from _suspend(data_path)
+    yield from _freeze(data_path)
     yield from data_path.between_changes()
     _log(data_path, session)
     data_path.send("zone", data_path.contents())
@@ -169,8 +169,8 @@ def _by_comparing(data_path: SimDataPath, session: int) -> Job:
     data_path.attach()
 
 
-def _suspend(data_path: SimDataPath) -> Job:
-    """Suspend changes. None is under way at the end."""
+def _freeze(data_path: SimDataPath) -> Job:
+    """Freeze changes. None is under way at the end."""
     data_path.frozen = True
     yield from data_path.between_changes()
 
@@ -245,10 +245,10 @@ def make_room(data_path: SimDataPath) -> Job:
 
 
 def verify(data_path: SimDataPath, session: int, *, repair: bool) -> Job:
-    """Compare both copies while changes are suspended, and make them equal if that was ordered."""
+    """Compare both copies while changes are frozen, and make them equal if that was ordered."""
     host = data_path.host
     try:
-        yield from _suspend(data_path)
+        yield from _freeze(data_path)
         _log(data_path, session)
         number = data_path.send("digest", data_path.contents())
         while number not in data_path.compared:

@@ -253,7 +253,7 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.NO_INHERITANCE: [(ActivityLog, "cover_unsynced", _nothing)],
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
     Mutant.LOG_IGNORED: [(steps, "resync_steps", _without(ResyncStep.RECEIVE_BITMAP))],
-    Mutant.STALE_COPY: [(steps, "resync_steps", _without(ResyncStep.SUSPEND))],
+    Mutant.STALE_COPY: [(steps, "resync_steps", _without(ResyncStep.FREEZE))],
     Mutant.SETTLED_IN_CACHE: [(steps, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
     Mutant.ACK_BEFORE_SWITCH: [(steps, "resync_steps", _without(ResyncStep.ATTACH))],
     Mutant.RESUMED_EARLY: [(steps, "resync_steps", _resumed_early)],

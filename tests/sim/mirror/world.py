@@ -158,7 +158,12 @@ class World:
     def power_on(self, host: Host) -> None:
         if host.core is None:
             settings = MirrorSettings(
-                MIRROR, host.me, NodeId(3 - host.me), claim_retry_ns=40 * MS, answer_ns=2000 * MS, hold_ns=4000 * MS
+                MIRROR,
+                host.me,
+                NodeId(3 - host.me),
+                claim_retry_ns=40 * MS,
+                answer_ns=2000 * MS,
+                step_down_ns=4000 * MS,
             )
             host.boot += 1
             host.data_path = SimDataPath(host)

@@ -15,16 +15,16 @@
 
 static _Atomic uint64_t written[WRITTEN_ZONES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
-static _Atomic uint64_t held_until_ns;			     // 0: it is not held
+static _Atomic uint64_t paused_until_ns;		     // 0: the stream is not paused
 
 void apply_begin(void)
 {
 	uint64_t until_ns;
 
 	pthread_mutex_lock(&applying);
-	while ((until_ns = atomic_load(&held_until_ns)) > 0) {
+	while ((until_ns = atomic_load(&paused_until_ns)) > 0) {
 		if (steady_ns() >= until_ns) {
-			atomic_compare_exchange_strong(&held_until_ns, &until_ns, 0);
+			atomic_compare_exchange_strong(&paused_until_ns, &until_ns, 0);
 			continue;
 		}
 		pthread_mutex_unlock(&applying);
@@ -38,9 +38,9 @@ void apply_end(void)
 	pthread_mutex_unlock(&applying);
 }
 
-void receiver_hold(uint32_t ms)
+void receiver_pause(uint32_t ms)
 {
-	atomic_store(&held_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
+	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
 	if (ms) { // Waits for the change that is under way.
 		pthread_mutex_lock(&applying);
 		pthread_mutex_unlock(&applying);
