@@ -354,13 +354,13 @@ def prepare(root: Path) -> None:
         os.chmod(path, 0o777)
 
 
-def compare_with_bare(pair: Pair, seed: int, count: int, wild: bool = False) -> None:
-    """`count` operations on the mirror and on a bare directory: the same results one by one, and equal trees."""
-    bare = pair.base / "bare"
-    bare.mkdir()
-    prepare(bare)
+def compare_with_plain(pair: Pair, seed: int, count: int, wild: bool = False) -> None:
+    """`count` operations on the mirror and on a plain directory: the same results one by one, and equal trees."""
+    plain = pair.base / "plain"
+    plain.mkdir()
+    prepare(plain)
     prepare(pair.mount)
-    planner, expected, found = Planner(seed, wild), Actor(bare), Actor(pair.mount)
+    planner, expected, found = Planner(seed, wild), Actor(plain), Actor(pair.mount)
     outcomes: Counter[bool] = Counter()
     for number in range(count):
         plan = planner.draw()
@@ -373,5 +373,5 @@ def compare_with_bare(pair: Pair, seed: int, count: int, wild: bool = False) -> 
     pair.settle()
 
     assert outcomes[False] > count // (10 if wild else 5), "nearly everything failed: the comparison says little"
-    assert differences(bare, pair.mount, times=False) == []
+    assert differences(plain, pair.mount, times=False) == []
     assert differences(pair.backing, pair.copy) == []

@@ -392,7 +392,7 @@ class Firebird(Database):
         assert said.strip().isdigit(), said
 
     def stop(self) -> None:
-        """Firebird 3.0.11 does not end on SIGTERM after clients broke off, on a bare directory either."""
+        """Firebird 3.0.11 does not end on SIGTERM after clients broke off, on a plain directory either."""
         self.crash()
 
     def _as_sysdba(self) -> list[str]:

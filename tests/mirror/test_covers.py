@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""No program works in the bare directory below a mirror: not on the secondary, not at boot, not after `umount`."""
+"""No program works in the backing directory below a mirror: not on the secondary, not at boot, not after `umount`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_programs_find_the_directory_empty_where_the_node_is_not_primary() -> No
             (Path(copy) / "table").write_text("behind the mirror's back")
 
         walk = ["find", str(two.state), "-xdev", "-name", "table", "-writable"]
-        assert subprocess.run(walk, capture_output=True, text=True, check=True).stdout == "", "the bare copy is found"
+        assert subprocess.run(walk, capture_output=True, text=True, check=True).stdout == "", "find reaches the copy"
 
         one.ctl("swap")
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
@@ -70,7 +70,7 @@ def test_a_server_that_boots_covers_before_its_services_start() -> None:
 
         place = two.places["data"]
         with (place / "table").open("a") as file:  # as a database that was started too early
-            assert "the bare directory" in _cover(two, 8)
+            assert "the backing directory" in _cover(two, 8)
             assert f"(pid {os.getpid()})" in two.ctl("start", code=1)["stderr"]
             file.write("what no other server has")
         two.ctl("start")
@@ -115,7 +115,7 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
         for place in one.places.values():
             subprocess.run(["umount", str(place)], check=True)
             with pytest.raises(OSError, match="Read-only"):
-                (place / "file").write_text("into the bare directory")
+                (place / "file").write_text("into the backing directory")
         one.wait("mounted again", lambda _: all(is_ours(place) for place in one.places.values()))
         (one.wal / "file").write_text("x")
         assert (two.wal / "file").read_text() == "x"
@@ -123,13 +123,13 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
 
 
 def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> None:
-    """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the bare copy."""
+    """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:
         begin(nodes)
         for node in nodes.nodes:
             place = node.places["data"]
             uncover = "umount {0}; umount {0}" if node is nodes.one else "umount {}"
-            _below(place, f"echo into the bare copy of node {node.number} >wrong", uncover).wait()
+            _below(place, f"echo into the backing directory of node {node.number} >wrong", uncover).wait()
             node.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
             nodes.one.wait_in_sync()
             equal(nodes)

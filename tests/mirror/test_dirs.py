@@ -200,7 +200,7 @@ def _never_some_for_long(node: MirrorNode, pid: int) -> None:
     some = 0
     while Path(f"/proc/{pid}").exists():
         some = some + 1 if len(set(_mounted(node))) > 1 else 0
-        assert some < 40, "two seconds with one directory mounted and another bare"
+        assert some < 40, "two seconds with one directory mounted and another not"
         time.sleep(0.05)
 
 
@@ -303,13 +303,13 @@ def _wait_for(is_so: object) -> None:
 # ---- random operations ----
 
 
-def _act(planners: list[Planner], actors: list[Actor], count: int, bare: list[Actor] | None = None) -> None:
+def _act(planners: list[Planner], actors: list[Actor], count: int, plain: list[Actor] | None = None) -> None:
     for number in range(count):
         which = number % 2
         plan = planners[which].draw()
         did = actors[which].act(plan)
-        if bare is not None:
-            assert did == bare[which].act(plan), f"operation {number}: {plan}"
+        if plain is not None:
+            assert did == plain[which].act(plan), f"operation {number}: {plan}"
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -317,16 +317,16 @@ def test_random_operations_in_both_at_once(seed: int) -> None:
     with TwoNodes("mdr", second="ext4") as nodes:
         one, two = nodes.nodes
         begin(nodes)
-        bare_roots = [one.home / "bare", one.second / "bare"]
-        for folder in (*one.directories, *bare_roots):
+        plain_roots = [one.home / "plain", one.second / "plain"]
+        for folder in (*one.directories, *plain_roots):
             folder.mkdir(exist_ok=True)
             prepare(folder)
         planners = [Planner(seed), Planner(seed + 100)]
-        actors, bare = [Actor(path) for path in one.directories], [Actor(path) for path in bare_roots]
+        actors, plain = [Actor(path) for path in one.directories], [Actor(path) for path in plain_roots]
         try:
-            _act(planners, actors, OPERATIONS, bare)
+            _act(planners, actors, OPERATIONS, plain)
         finally:
-            for actor in (*actors, *bare):
+            for actor in (*actors, *plain):
                 actor.close()
         equal(nodes)
 

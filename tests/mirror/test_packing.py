@@ -58,9 +58,9 @@ def place(disk: Disk, files: Path) -> tuple[Path, Path]:
     return disk.point / "data", disk.point / "folder"
 
 
-def lost(files: Path, bare: Path) -> list[str]:
+def lost(files: Path, backing: Path) -> list[str]:
     """What differs, but for the time of the directory itself: an image has come and gone there."""
-    return [one for one in differences(files, bare) if not one.startswith("b'.' mtime")]
+    return [one for one in differences(files, backing) if not one.startswith("b'.' mtime")]
 
 
 def is_cut(line: int, work: Callable[[], None]) -> bool:
@@ -86,21 +86,21 @@ def is_cut(line: int, work: Callable[[], None]) -> bool:
 
 @pytest.mark.parametrize("way", ["in", "out"])
 def test_no_file_is_lost_wherever_the_power_fails(disk: Disk, files: Path, way: str) -> None:
-    bare, folder = place(disk, files)
+    backing, folder = place(disk, files)
     for line in count():
         if way == "out":
-            pack(bare, SIZE, folder)
-        was_cut = is_cut(line, lambda: pack(bare, SIZE, folder) if way == "in" else unpack(bare, folder))
+            pack(backing, SIZE, folder)
+        was_cut = is_cut(line, lambda: pack(backing, SIZE, folder) if way == "in" else unpack(backing, folder))
         disk.lose()
         disk.mount()
         if way == "in" and line % 2:  # The order is given again, or else the mirror is removed.
-            pack(bare, SIZE, folder)
-            assert os.listdir(bare) == [FILE]
-        if way == "out" and os.listdir(bare) != [FILE]:
+            pack(backing, SIZE, folder)
+            assert os.listdir(backing) == [FILE]
+        if way == "out" and os.listdir(backing) != [FILE]:
             with pytest.raises(Refused, match="removal was interrupted"):
                 refuse_half_removed(folder)
-        unpack(bare, folder)
-        assert lost(files, bare) == [], line
+        unpack(backing, folder)
+        assert lost(files, backing) == [], line
         if not was_cut:
             break
         place(disk, files)
@@ -108,30 +108,30 @@ def test_no_file_is_lost_wherever_the_power_fails(disk: Disk, files: Path, way: 
 
 
 def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path) -> None:
-    bare, folder = place(disk, files)
-    pack(bare, SIZE, folder)
-    (bare / "newer").touch()
+    backing, folder = place(disk, files)
+    pack(backing, SIZE, folder)
+    (backing / "newer").touch()
     with pytest.raises(Refused, match="newer is beside it"):
-        pack(bare, SIZE, folder)
+        pack(backing, SIZE, folder)
     with pytest.raises(Refused, match="newer is beside it"):
-        unpack(bare, folder)
-    assert sorted(os.listdir(bare)) == [FILE, "newer"]
+        unpack(backing, folder)
+    assert sorted(os.listdir(backing)) == [FILE, "newer"]
 
 
 def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
     (files / "large").write_bytes(os.urandom(SIZE))
-    bare, folder = place(disk, files)
+    backing, folder = place(disk, files)
     with pytest.raises(Refused, match="larger image"):
-        pack(bare, SIZE, folder)
-    assert lost(files, bare) == []
+        pack(backing, SIZE, folder)
+    assert lost(files, backing) == []
 
-    pack(bare, 2 * SIZE, folder)
+    pack(backing, 2 * SIZE, folder)
     with suppress(OSError), (disk.point / "filler").open("wb", buffering=0) as filler:
         while True:
             filler.write(bytes(1 << 20))
     with pytest.raises(Refused, match="Make room"):
-        unpack(bare, folder)
-    assert os.listdir(bare) == [FILE]
+        unpack(backing, folder)
+    assert os.listdir(backing) == [FILE]
 
 
 def test_attributes_for_which_an_image_has_no_room_are_not_lost(tmp_path: Path) -> None:

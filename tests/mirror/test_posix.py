@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A mounted mirror answers as a bare directory does, operation by operation, and the copy ends up equal."""
+"""A mounted mirror answers as a plain directory does, operation by operation, and the copy ends up equal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
-from tests.mirror.operations import Actor, Planner, compare_with_bare, name_fd, prepare
+from tests.mirror.operations import Actor, Planner, compare_with_plain, name_fd, prepare
 from tests.mirror.pair import DEADLINE_S, EngineError, Pair
 from tests.mirror.trees import differences
 
@@ -34,18 +34,18 @@ def _pair() -> Iterator[Pair]:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MIRROR_SEEDS", "6"))))
 @pytest.mark.parametrize("ack", ["strict", "barrier"])
-def test_random_operations_go_as_on_a_bare_directory(seed: int, ack: str) -> None:
+def test_random_operations_go_as_on_a_plain_directory(seed: int, ack: str) -> None:
     with Pair(ack=ack) as pair:
         pair.join()
-        compare_with_bare(pair, seed, OPERATIONS)
+        compare_with_plain(pair, seed, OPERATIONS)
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MIRROR_SEEDS", "3"))))
-def test_arguments_that_no_file_can_have_are_refused_as_by_a_bare_directory(seed: int, tmp_path: Path) -> None:
+def test_arguments_that_no_file_can_have_are_refused_as_by_a_plain_directory(seed: int, tmp_path: Path) -> None:
     """And by this side alone: the peer never hears of them."""
     with disk(tmp_path, 256) as folder, Pair(folder) as pair:
         pair.join()
-        compare_with_bare(pair, seed, OPERATIONS, wild=True)
+        compare_with_plain(pair, seed, OPERATIONS, wild=True)
         assert [event for event in pair.primary.events if event["event"] == "lost"] == []
 
 

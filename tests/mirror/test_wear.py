@@ -65,16 +65,16 @@ def test_fsx_reads_what_it_wrote_mapped_cut_and_punched(tmp_path: Path) -> None:
         equal(nodes)
 
 
-def test_pjdfstest_finds_no_difference_to_a_bare_directory(tmp_path: Path) -> None:
+def test_pjdfstest_finds_no_difference_to_a_plain_directory(tmp_path: Path) -> None:
     """A few of its checks expect what Linux no longer does."""
     scripts = build_pjdfstest(tmp_path)
-    with TwoNodes("wpj") as nodes, tempfile.TemporaryDirectory(dir="/var/tmp") as bare:
+    with TwoNodes("wpj") as nodes, tempfile.TemporaryDirectory(dir="/var/tmp") as plain:
         begin(nodes)
-        Path(bare).chmod(0o755)
+        Path(plain).chmod(0o755)
         checks = 0
         for script in scripts:
             passed = run_pjdfstest(script, nodes.one.data)
-            assert all(passed) or passed == run_pjdfstest(script, Path(bare)), script
+            assert all(passed) or passed == run_pjdfstest(script, Path(plain)), script
             checks += sum(passed)
         assert checks > 1900
         equal(nodes)

@@ -3,14 +3,14 @@
 
     DIRECTORY       the cover: an empty read-only file system with a text that says why. The primary mounts over it
     FOLDER/apart/backing
-                    the bare directory, for the mirror's own processes
+                    the backing directory, for the mirror's own processes
     FOLDER/copy     the same, read-only, for people
 
 `apart` is a file system of its own. Programs that change files all over a disk do not enter it: `find / -xdev ... -exec
 chown` would otherwise change the copy without the mirror.
 
-Without a cover: 1. a database starts before its mirror, and writes to the bare directory; 2. the peer never gets these
-writes, and the next failover loses them. With it, the database finds no data and fails at once.
+Without a cover: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never gets
+these writes, and the next failover loses them. With it, the database finds no data and fails at once.
 
 With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
 only while the node runs. The cover stays when the node is stopped.
@@ -52,7 +52,7 @@ NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 
 
 def backing(folder: Path, directory: Directory) -> Path:
-    """Where the mirror's processes reach the bare directory. Nobody else may write there, not even root."""
+    """Where the mirror's processes reach the backing directory. Nobody else may write there, not even root."""
     return folder / BACKING / directory.name
 
 
@@ -64,25 +64,25 @@ def copy(folder: Path, directory: Directory) -> Path:
 def cover(config: MirrorConfig, folder: Path) -> None:
     """Cover every directory that is not covered yet. Only with the node's lock held, or at boot, before the node runs.
 
-    Raises Refused if programs have files open in a bare directory: what they write there would be lost.
+    Raises Refused if programs have files open in a backing directory: what they write there would be lost.
     """
     text = _notice(config, folder)
-    bare = []
+    uncovered = []
     for path in config.paths:
         with _explained(path):
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
             if found := users(path):
                 raise _in_use(path, found)
-        bare.append(path)
-    for path in bare:
+        uncovered.append(path)
+    for path in uncovered:
         unmount_all(path, _is_cover)
         with _explained(path):
             _hide(folder, path, text)
 
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:
-    """Mount the bare directories in `folder`, without uncovering them. Only with the node's lock held."""
+    """Mount the backing directories in `folder`, without uncovering them. Only with the node's lock held."""
     close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
@@ -97,7 +97,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if programs work in a bare directory below its cover. They began there before it was covered.
+    """Raise Refused if programs work in a backing directory below its cover. They began there before it was covered.
 
     Call it between `open_copies` and `close_copies`.
     """
@@ -107,7 +107,7 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 
 
 def _in_use(path: Path, programs: list[str]) -> Refused:
-    cause = f"programs have files open in the bare directory, without the mirror: {', '.join(programs)}"
+    cause = f"programs have files open in the backing directory, without the mirror: {', '.join(programs)}"
     return Refused(str(path), cause, "Stop them, and start them again when this node is primary")
 
 
@@ -139,8 +139,8 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
         if _hides([layer.mount for layer in table.layers(path)], is_image=each.image_bytes > 0):
             continue
         place = backing(folder, each)
-        bare = [entry.spot(place) for entry in table.entries if entry.path == place]
-        if (spot := table.spot(path)) is not None and spot not in bare:
+        spots = [entry.spot(place) for entry in table.entries if entry.path == place]
+        if (spot := table.spot(path)) is not None and spot not in spots:
             raise _moved(table, path)
 
 
@@ -212,7 +212,7 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
 
 
 def _hides(found: list[Mount], *, is_image: bool) -> bool:
-    """Whether the mounts at a path leave no way to the bare directory: the uppermost is a cover or the mirror's own."""
+    """Whether the mounts at a path hide the backing directory: the uppermost is a cover or the mirror's own."""
     if is_image and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
         return any(map(_is_cover, found))  # On the primary the image's ext4 is mounted over the cover.
     return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FILE_SYSTEM)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prepares a node's directories: takes the node's lock, removes old mounts, opens the bare copies below the covers."""
+"""Prepares a node's directories: takes the node's lock, removes old mounts, opens the backing directories below the covers."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def clear(config: MirrorConfig, folder: Path) -> None:
 
 
 def open_root(config: MirrorConfig, folder: Path) -> int:
-    """Cover the directories and open the bare one, or one root over several of them (`cext/mirror/compose.c`).
+    """Cover the directories and open the backing one, or one root over several of them (`cext/mirror/compose.c`).
 
     Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
     """

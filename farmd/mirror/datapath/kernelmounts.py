@@ -176,7 +176,7 @@ def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True
 def users(directory: Path, covered: Path | None = None) -> list[str]:
     """Programs with an open file or their working directory below `directory`, as "name (pid N)"; ten at most.
 
-    `covered`: another path to the bare directory below a cover. Only programs that use the bare directory count then.
+    `covered`: another path to the backing directory below a cover. Only programs that use that directory count then.
     """
     device = os.stat(covered or directory).st_dev
     return _programs(lambda link: _leads(link, directory, device, covered))

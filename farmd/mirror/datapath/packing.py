@@ -33,21 +33,21 @@ _SPARE = 1.05
 """A copy may take so many times the room of its files."""
 
 
-def pack(bare: Path, size_bytes: int, folder: Path) -> None:
-    """Leave in `bare` only a sparse image with the files that were there. An image that is there alone stays.
+def pack(backing: Path, size_bytes: int, folder: Path) -> None:
+    """Leave in `backing` only a sparse image with the files that were there. An image that is there alone stays.
 
-    `folder` is the mirror's. Nobody may write to `bare` meanwhile. Raises FarmError; a later call goes on safely.
+    `folder` is the mirror's. Nobody may write to `backing` meanwhile. Raises FarmError; a later call goes on safely.
     """
     try:
-        if not (bare / FILE).exists():
-            _check_room(bare, bare)
-            with scoped(os.open(bare, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
-                _fill(file, size_bytes, bare)
+        if not (backing / FILE).exists():
+            _check_room(backing, backing)
+            with scoped(os.open(backing, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
+                _fill(file, size_bytes, backing)
                 replace_file(folder / PACKING, b"")
-                with scoped(os.open(bare, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as place:
+                with scoped(os.open(backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as place:
                     os.link(f"/proc/self/fd/{file}", FILE, dst_dir_fd=place, follow_symlinks=True)
                 os.fsync(file)
-        _remove_copies(bare, folder)
+        _remove_copies(backing, folder)
         (folder / PACKING).unlink(missing_ok=True)
         sync_folder(folder)
     except OSError as error:
@@ -55,23 +55,23 @@ def pack(bare: Path, size_bytes: int, folder: Path) -> None:
         raise KernelError("the image", cause, "See `df` and `dmesg`; no file is lost") from error
 
 
-def unpack(bare: Path, folder: Path) -> None:
-    """Put the image's files in its place, if `bare` has an image. Raises FarmError or OSError; then the image stays."""
-    if not (bare / FILE).exists():
+def unpack(backing: Path, folder: Path) -> None:
+    """Put the image's files in its place, if there is an image. Raises FarmError or OSError; then the image stays."""
+    if not (backing / FILE).exists():
         return
-    _remove_copies(bare, folder)
-    with scoped(os.open(bare / FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
+    _remove_copies(backing, folder)
+    with scoped(os.open(backing / FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
         if os.path.lexists(inside / FILE):
             raise Refused("the image", f"a file in it is called {FILE}, too", "Copy its files out by hand")
-        _check_room(inside, bare)
+        _check_room(inside, backing)
         replace_file(folder / UNPACKING, b"")
         try:
-            _copy(inside, bare)
+            _copy(inside, backing)
         except (FarmError, OSError):
-            _remove_copies(bare, folder)
+            _remove_copies(backing, folder)
             raise
-    (bare / FILE).unlink()
-    sync_folder(bare)
+    (backing / FILE).unlink()
+    sync_folder(backing)
 
 
 def refuse_half_removed(folder: Path) -> None:
@@ -81,8 +81,8 @@ def refuse_half_removed(folder: Path) -> None:
         raise Refused(f"mirror {folder.name}", "its removal was interrupted", step)
 
 
-def _fill(file: int, size_bytes: int, bare: Path) -> None:
-    """Make an ext4 in the empty `file`, with all that is in `bare`. Durable on return."""
+def _fill(file: int, size_bytes: int, backing: Path) -> None:
+    """Make an ext4 in the empty `file`, with all that is in `backing`. Durable on return."""
     os.ftruncate(file, size_bytes)
     # Lazy initialisation would write zeros later, and all would go to the peer. A sparse file already reads as zeros.
     options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
@@ -91,24 +91,24 @@ def _fill(file: int, size_bytes: int, bare: Path) -> None:
     _run("mkfs.ext4", *options, _path_of(file))
     with _opened(file) as inside:
         (inside / _LOST).rmdir()  # Databases take it for their own, and cannot read it. e2fsck makes it anew.
-        _check_room(bare, inside)
-        _copy(bare, inside)
+        _check_room(backing, inside)
+        _copy(backing, inside)
     os.fsync(file)
 
 
-def _remove_copies(bare: Path, folder: Path) -> None:
+def _remove_copies(backing: Path, folder: Path) -> None:
     """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
-    others = sorted(path for path in bare.iterdir() if path.name not in (FILE, _LOST))
+    others = sorted(path for path in backing.iterdir() if path.name not in (FILE, _LOST))
     if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside it in the directory, and nothing says which of them counts"
         raise Refused(FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
-    sync_folder(bare)  # The image's name is durable before any file goes.
+    sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
         else:
             path.unlink()
-    sync_folder(bare)
+    sync_folder(backing)
 
 
 def _check_room(source: Path, target: Path) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what a node works with: first its lock, then the bare directories below their covers, then its record."""
+"""Opens what a node works with: first its lock, then the backing directories below their covers, then its record."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class AgentFiles:
     """What a node has open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Raises FarmError or OSError if the node cannot start. Then no bare directory stays mounted in `folder`."""
+        """Raises FarmError or OSError if the node cannot start. Then no backing directory stays mounted in `folder`."""
         self.keys = Keys(Path(config.keys)).check(config.node) if config.keys else None
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this node out, until this process and all its children have closed the descriptor."""
@@ -43,7 +43,7 @@ class AgentFiles:
             directories.refuse_subvolumes(config)
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
-            """The bare directory, or one root over several of them."""
+            """The backing directory, or one root over several of them."""
             self.records = disk.records(folder)
             """What the receiving process may write besides the copy."""
             with directories.opened(config, self.root) as found:

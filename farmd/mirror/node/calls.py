@@ -129,8 +129,8 @@ class AgentCalls:
         """Move this node's files into the image. Raises FarmError; after TimedOut the work goes on."""
         config, folder = self._agent.config, self._agent.folder
         if self._packing is None:
-            bare = backing(folder, config.directories[0])
-            self._packing = asyncio.create_task(asyncio.to_thread(pack, bare, config.image_bytes, folder))
+            place = backing(folder, config.directories[0])
+            self._packing = asyncio.create_task(asyncio.to_thread(pack, place, config.image_bytes, folder))
         packing = self._packing
         await asyncio.wait({packing}, timeout=_PACK_S)
         if not packing.done():

@@ -25,7 +25,7 @@ MUST_COMPARE_ALL = "repairing"
 """While this file exists, the next resync must compare everything.
 
 It exists during a repair, because no log names half-repaired files. The node also makes it at its start if programs
-could write to the bare directory, and while it waits for the data path to write "everything" into the journal.
+could write to the backing directory, and while it waits for the data path to write "everything" into the journal.
 """
 UNTRUSTED = "records/untrusted"
 """This file says that the copy's disk has failed a write.

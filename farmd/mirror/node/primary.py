@@ -68,7 +68,7 @@ class PrimarySide:
         self._uncovered: set[str] = set()
         """Directories that were found uncovered, until the activity log says "everything" because of them."""
         self._is_touched = False
-        """A directory was uncovered, and programs may still work in the bare copy."""
+        """A directory was uncovered, and programs may still work in the backing directory."""
         self._is_moved = False
         """The path of a directory does not lead to this node's copy."""
         self._paired = False
@@ -191,10 +191,10 @@ class PrimarySide:
                 self._post(LocalFailure(str(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused if programs work in the bare copy since then.
+        """Cover again what somebody uncovered. Raises Refused if programs work in the backing directory since then.
 
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
-        everything and ends; 2. the programs go on writing to the bare copy, while both copies count as equal.
+        everything and ends; 2. the programs go on writing to the backing directory, while both copies count as equal.
         """
         await self.refuse_if_moved()
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
