@@ -15,7 +15,7 @@ struct link_name {
 	uint64_t source, target; // inode numbers; target 0: there is none (a comparison)
 	char *path;		 // the name that was seen first
 	struct link_path *alike; // in a comparison: names without a difference so far
-	int told;		 // a difference was reported for some name of this inode
+	int reported;		 // a difference was reported for some name of this inode
 };
 
 struct links {

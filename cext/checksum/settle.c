@@ -103,20 +103,21 @@ static int act(struct target *target, struct listing *listing, const struct entr
 
 // If one name of an inode differs, reports all of them: a later run over the reported names needs all of them to
 // restore the hard links.
-static int tell_names(struct target *target, struct listing *listing, const struct entry_message *wanted, int differs)
+static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,
+			     int differs)
 {
 	struct link_name *inode = links_find(links_of(target, listing), wanted->inode);
 	char path[PATH_ROOM];
 
 	if (!inode)
 		return 0;
-	if (!differs && inode->told)
+	if (!differs && inode->reported)
 		run_report(&target->run, CHECKSUM_LINKS, 0, listing->folder->path, wanted->name);
-	if (!differs && !inode->told)
+	if (!differs && !inode->reported)
 		return path_join(path, listing->folder->path, wanted->name) || links_keep(inode, path)
 			   ? target_fail(target, ENOMEM, "linking", listing->folder->path, wanted->name)
 			   : 0;
-	inode->told = 1;
+	inode->reported = 1;
 	while (inode->alike) {
 		struct link_path *kept = inode->alike;
 
@@ -141,6 +142,6 @@ int settle(struct target *target, struct listing *listing, const struct entry_me
 		return -1;
 	if (target->writes || wanted->links < 2 || S_ISDIR(wanted->meta.mode))
 		return 0;
-	return tell_names(target, listing, wanted,
-			  verdict.shared || (verdict.finding && verdict.finding != CHECKSUM_UNREADABLE));
+	return report_hard_links(target, listing, wanted,
+				 verdict.shared || (verdict.finding && verdict.finding != CHECKSUM_UNREADABLE));
 }

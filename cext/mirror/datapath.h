@@ -37,7 +37,7 @@
 #define INODE_BUCKETS (1 << 18)
 #define NAME_BUCKETS  (1 << 17)
 
-struct told {		   // what events have reported of one inode
+struct reported {	   // what events have reported of one inode
 	bool inode, whole; // its attributes; all of it
 	struct zone_set zones;
 };
@@ -64,10 +64,10 @@ struct inode {
 	// write without a system call.
 	atomic_bool has_no_capability;
 	bool excluded;
-	bool names_told;      // a coarse event has reported the directory's names (dirty.c)
-	struct told told[2];  // what else was reported: [0] by fine events, [1] by coarse events
-	bool measured, large; // whether `large` is known; whether it is too large for its directory's event
-	uint64_t told_in;     // the report round for which `names_told` and `told` are valid
+	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
+	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
+	bool measured, large;	     // whether `large` is known; whether it is too large for its directory's event
+	uint64_t reported_round;     // the report round for which `names_reported` and `reported` are valid
 };
 
 // A frame that the peer has not acknowledged, or a change that waits until it is decided how to go on without the peer.
@@ -147,7 +147,7 @@ struct mirror {
 	char ack_bytes[256 * sizeof(struct ack)];
 	size_t ack_have;
 	_Atomic uint64_t write_ns, sync_ns; // moving averages
-	_Atomic uint64_t disk_told_ns;	    // time of the last event that said that this node's disk fails
+	_Atomic uint64_t disk_reported_ns;  // time of the last event that said that this node's disk fails
 	uint64_t session;		    // names the connection to the peer; new for each
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// the last frame that was sent

@@ -25,20 +25,20 @@
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
 // After a checkpoint, and when the peer comes or goes, everything must be reported again.
-static void renew(struct mirror *fs, struct inode *inode)
+static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
-	if (inode->told_in == fs->report_round)
+	if (inode->reported_round == fs->report_round)
 		return;
-	inode->told_in = fs->report_round;
-	inode->names_told = false;
+	inode->reported_round = fs->report_round;
+	inode->names_reported = false;
 	for (int coarse = 0; coarse < 2; coarse++) {
-		inode->told[coarse].inode = inode->told[coarse].whole = false;
-		zones_clear(&inode->told[coarse].zones);
+		inode->reported[coarse].inode = inode->reported[coarse].whole = false;
+		zones_clear(&inode->reported[coarse].zones);
 	}
 }
 
 // Finds out whether the file is too large for its directory's event.
-static void measure(struct mirror *fs, struct inode *inode)
+static void measure_file(struct mirror *fs, struct inode *inode)
 {
 	struct stat st;
 	int fd = inode_get(fs, inode);
@@ -56,7 +56,7 @@ static bool is_small(struct mirror *fs, struct inode *inode, uint64_t end, bool 
 	if (S_ISDIR(inode->mode) || !inode->parent || !inode->name)
 		return false;
 	if (!inode->measured)
-		measure(fs, inode);
+		measure_file(fs, inode);
 	*grew = !inode->large && end > SMALL_BYTES;
 	inode->large |= *grew;
 	return !inode->large;
@@ -75,78 +75,79 @@ static uint64_t put_event(struct mirror *fs, int kind, struct inode *inode, bool
 	return event_put(fs, &event);
 }
 
-static void tell_range(struct mirror *fs, struct inode *inode, bool coarse, uint64_t offset, uint64_t length)
+static void report_range_once(struct mirror *fs, struct inode *inode, bool coarse, uint64_t offset, uint64_t length)
 {
 	int shift = coarse ? COARSE_SHIFT : FINE_SHIFT;
 	uint64_t first = offset >> shift, last = (offset + (length ? length - 1 : 0)) >> shift;
 
-	if (zones_mark(&inode->told[coarse].zones, first, last))
+	if (zones_mark(&inode->reported[coarse].zones, first, last))
 		put_event(fs, MIRROR_EVENT_DATA, inode, coarse, first << shift, (last - first + 1) << shift);
 }
 
-static void tell_one(struct mirror *fs, int kind, struct inode *inode, bool coarse)
+static void report_once(struct mirror *fs, int kind, struct inode *inode, bool coarse)
 {
-	struct told *by = &inode->told[coarse];
-	bool *told = kind == MIRROR_EVENT_NAMES	  ? &inode->names_told
-		     : kind == MIRROR_EVENT_INODE ? &by->inode
-						  : &by->whole;
+	struct reported *reported = &inode->reported[coarse];
+	bool *is_reported = kind == MIRROR_EVENT_NAMES	 ? &inode->names_reported
+			    : kind == MIRROR_EVENT_INODE ? &reported->inode
+							 : &reported->whole;
 
-	if (!*told)
+	if (!*is_reported)
 		put_event(fs, kind, inode, coarse, 0, 0);
-	*told = true;
+	*is_reported = true;
 }
 
-static void tell_as(struct mirror *fs, int kind, struct inode *inode, bool coarse, uint64_t offset, uint64_t length)
+static void report_by_kind(struct mirror *fs, int kind, struct inode *inode, bool coarse, uint64_t offset,
+			   uint64_t length)
 {
 	if (kind != MIRROR_EVENT_DATA)
-		tell_one(fs, kind, inode, coarse);
+		report_once(fs, kind, inode, coarse);
 	else if (length > MANY_BYTES)
-		tell_one(fs, MIRROR_EVENT_WHOLE, inode, coarse);
+		report_once(fs, MIRROR_EVENT_WHOLE, inode, coarse);
 	else
-		tell_range(fs, inode, coarse, offset, length);
+		report_range_once(fs, inode, coarse, offset, length);
 }
 
 // Reports what a change will touch. Returns the number of the event for which it must wait. stream_lock held.
-static uint64_t tell(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
+static uint64_t report_change(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
 {
 	bool grew = false, small = kind != MIRROR_EVENT_NAMES && is_small(fs, inode, offset + length, &grew);
 
-	renew(fs, inode);
+	forget_old_reports(fs, inode);
 	if (small)
-		renew(fs, inode->parent);
+		forget_old_reports(fs, inode->parent);
 	if (grew)
-		tell_one(fs, MIRROR_EVENT_WHOLE, inode, true);
+		report_once(fs, MIRROR_EVENT_WHOLE, inode, true);
 	if (small)
-		tell_one(fs, MIRROR_EVENT_NAMES, inode->parent, true);
+		report_once(fs, MIRROR_EVENT_NAMES, inode->parent, true);
 	else
-		tell_as(fs, kind, inode, true, offset, length);
+		report_by_kind(fs, kind, inode, true, offset, length);
 	if (fs->state != MIRROR_PAIRED && kind != MIRROR_EVENT_NAMES)
-		tell_as(fs, kind, inode, false, offset, length);
+		report_by_kind(fs, kind, inode, false, offset, length);
 	return fs->events.asked;
 }
 
 // Reports a change that is about to begin. Returns the number that must be confirmed before it, or 0.
-static uint64_t announce(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
+static uint64_t lock_and_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
 {
 	if (inode->excluded)
 		return 0;
 	event_wait_room(&fs->events);
 	HOLD_LOCK(&fs->stream_lock);
-	return tell(fs, kind, inode, offset, length);
+	return report_change(fs, kind, inode, offset, length);
 }
 
 void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
 {
-	event_wait(&fs->events, announce(fs, kind, inode, offset, length));
+	event_wait(&fs->events, lock_and_report(fs, kind, inode, offset, length));
 }
 
 // An excluded name changes. The peer gets the directory's new time without the name, so that both times are equal.
-static void tell_times(struct mirror *fs, struct inode *dir)
+static void report_directory_times(struct mirror *fs, struct inode *dir)
 {
 	HOLD_LOCK(&fs->stream_lock);
-	renew(fs, dir);
+	forget_old_reports(fs, dir);
 	if (fs->state != MIRROR_PAIRED)
-		tell_one(fs, MIRROR_EVENT_INODE, dir, false);
+		report_once(fs, MIRROR_EVENT_INODE, dir, false);
 }
 
 void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep)
@@ -158,7 +159,7 @@ void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool dee
 		return;
 	event_wait_room(&fs->events);
 	if (excluded_name(fs, dir, name)) {
-		tell_times(fs, dir);
+		report_directory_times(fs, dir);
 		return;
 	}
 	event.handle = dir->handle;
@@ -182,7 +183,7 @@ void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct i
 }
 
 // Reports the file that a rename moves or replaces. True: it is a directory.
-static bool tell_what_moves(struct mirror *fs, struct inode *dir, const char *name)
+static bool report_renamed_file(struct mirror *fs, struct inode *dir, const char *name)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
 	struct inode *inode;
@@ -201,9 +202,9 @@ static bool tell_what_moves(struct mirror *fs, struct inode *dir, const char *na
 
 void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name)
 {
-	bool deep = tell_what_moves(fs, from, name);
+	bool deep = report_renamed_file(fs, from, name);
 
-	deep |= tell_what_moves(fs, to, new_name);
+	deep |= report_renamed_file(fs, to, new_name);
 	dirty_name(fs, from, name, deep);
 	dirty_name(fs, to, new_name, deep);
 }

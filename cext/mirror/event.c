@@ -117,8 +117,8 @@ int event_after_io(struct mirror *fs, int error)
 	uint64_t now = steady_ns();
 
 	// Other errors, such as a full disk, concern only the program. One event a second is enough.
-	if ((error == -EIO || error == -EROFS) && now - atomic_load(&fs->disk_told_ns) > 1000000000) {
-		atomic_store(&fs->disk_told_ns, now);
+	if ((error == -EIO || error == -EROFS) && now - atomic_load(&fs->disk_reported_ns) > 1000000000) {
+		atomic_store(&fs->disk_reported_ns, now);
 		event_say(fs, MIRROR_EVENT_DISK_FAILED, -error, strerror(-error));
 	}
 	return error;

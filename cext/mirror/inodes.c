@@ -154,8 +154,8 @@ static void destroy(struct mirror *fs, struct inode *inode)
 		close(inode->path_fd);
 		atomic_fetch_sub(&fs->open_paths, 1);
 	}
-	zones_free(&inode->told[0].zones);
-	zones_free(&inode->told[1].zones);
+	zones_free(&inode->reported[0].zones);
+	zones_free(&inode->reported[1].zones);
 	free(inode);
 }
 
@@ -272,8 +272,8 @@ void inodes_free(struct mirror *fs)
 			if (inode->path_fd >= 0 && inode != fs->root)
 				close(inode->path_fd);
 			free(inode->name);
-			zones_free(&inode->told[0].zones);
-			zones_free(&inode->told[1].zones);
+			zones_free(&inode->reported[0].zones);
+			zones_free(&inode->reported[1].zones);
 			free(inode);
 		}
 	}

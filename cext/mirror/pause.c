@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
-// primary's changes wait meanwhile; say_alive() tells the primary that this process lives.
+// primary's changes wait meanwhile; send_alive() tells the primary that this process lives.
 //
 // An image is too large to be read in that moment. So the receiver also notes which zones it has written. The note
 // does not name the file: a zone too many only costs the trial a little time.

@@ -56,7 +56,7 @@ struct receiver {
 	struct intake intake;	   // only the thread that reads the stream uses it
 	_Atomic uint64_t acked;	   // the primary was told that all up to this frame is applied; orders nothing
 	pthread_mutex_t send_lock; // acks come from several threads
-	atomic_uint acks_sent;	   // say_alive() stays quiet while this count rises; orders nothing
+	atomic_uint acks_sent;	   // send_alive() stays quiet while this count rises; orders nothing
 	pthread_t alive;
 	// For threads.c and syncs.c, guarded by threads_lock:
 	pthread_mutex_t threads_lock;

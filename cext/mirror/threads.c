@@ -65,7 +65,7 @@ static void take_turns(struct receiver *receiver)
 }
 
 // When all other threads wait for the disk, tells the primary that this process lives, so that the primary waits, too.
-static void *say_alive(void *context)
+static void *send_alive(void *context)
 {
 	struct receiver *receiver = context;
 	struct timespec end = steady_in(0);
@@ -86,7 +86,7 @@ static void *say_alive(void *context)
 	return NULL;
 }
 
-static void say_ready(struct receiver *receiver, int error)
+static void count_helper_ready(struct receiver *receiver, int error)
 {
 	HOLD_LOCK(&receiver->threads_lock);
 	receiver->helpers_ready++;
@@ -101,7 +101,7 @@ static void *help(void *context)
 	int error = inode_thread_start(); // to apply frames it must act as their users
 
 	prctl(PR_SET_NAME, "mirror-take");
-	say_ready(receiver, error);
+	count_helper_ready(receiver, error);
 	if (!error)
 		take_turns(receiver);
 	return NULL;
@@ -120,7 +120,7 @@ int threads_start(struct receiver *receiver)
 			return -EAGAIN;
 		receiver->helper_count++;
 	}
-	if (pthread_create(&receiver->alive, NULL, say_alive, receiver))
+	if (pthread_create(&receiver->alive, NULL, send_alive, receiver))
 		return -EAGAIN;
 	HOLD_LOCK(&receiver->threads_lock);
 	while (receiver->helpers_ready < receiver->helper_count)

@@ -49,7 +49,7 @@ class DataPath:
         self.rng, self.log, self.spoil = rng, log, spoil
         self.paired = False
         self.number = 0
-        self.told: set[tuple[bool, Zone, int]] = set()
+        self.reported: set[tuple[bool, Zone, int]] = set()
         self.differs: dict[Zone, int] = {}
         self.journal = Bitmap()
         self.taken = Batch()
@@ -77,15 +77,15 @@ class DataPath:
             assert self.covers(self.journal, zone, mask), f"{zone} {mask:x} is not covered"
 
     def coarse(self, zone: Zone) -> None:
-        if (True, zone, 0) not in self.told:
-            self.told.add((True, zone, 0))
+        if (True, zone, 0) not in self.reported:
+            self.reported.add((True, zone, 0))
             self.event()
             self.log.coarse(zone)
             self.write()
 
     def fine(self, zone: Zone, mask: int) -> None:
-        if not self.paired and (zone.kind is ZoneKind.NAME or (False, zone, mask) not in self.told):
-            self.told.add((False, zone, mask))
+        if not self.paired and (zone.kind is ZoneKind.NAME or (False, zone, mask) not in self.reported):
+            self.reported.add((False, zone, mask))
             self.event()
             self.log.fine(zone, mask)
 
@@ -103,13 +103,13 @@ class DataPath:
         self.check()
 
     def cool(self) -> None:
-        self.told.clear()
+        self.reported.clear()
         self.log.cool()
         self.write()
 
     def checkpoint(self) -> None:
-        """Both disks have what was told before; changes go on until the answer is here."""
-        number, self.differs, self.told = self.number, {}, set()
+        """Both disks have what was reported before; changes go on until the answer is here."""
+        number, self.differs, self.reported = self.number, {}, set()
         for _ in range(self.rng.randrange(3)):
             self.change()
         self.log.checkpointed(number)
@@ -118,14 +118,14 @@ class DataPath:
     def lose(self) -> None:
         self.paired = False
         self.taken = Batch()
-        self.told.clear()
+        self.reported.clear()
         self.event()
         self.log.peer_lost()
         self.write()
 
     def round(self) -> None:
         """Part of a failback: what is taken is made equal, then durable on both, or the connection breaks."""
-        self.told.clear()
+        self.reported.clear()
         self.log.cool()
         self.taken.add(self.log.take())
         self.write()
@@ -154,7 +154,7 @@ class DataPath:
         self.log.take()
         self.write()
         self.paired = True
-        self.told.clear()
+        self.reported.clear()
         self.event()
         self.log.attached()
         self.checkpoint()

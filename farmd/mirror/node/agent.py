@@ -94,12 +94,12 @@ class Agent:
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
-        self.snapshot.on_lost = lambda why: self._tell(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
+        self.snapshot.on_lost = lambda why: self._publish_news(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
         self._children = children = SpareChild(root, files.lock, files.records)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
         self.secondary = SecondarySide(config, files, children.take, self.peer, self.journal, self.snapshot)
-        self.secondary.on_failed_disk = self._tell_of_failed_writes
+        self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECORDS, root, self.peer, self.primary.pace)
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
@@ -117,7 +117,7 @@ class Agent:
         self._children.prepare()
         self.peer.listen()
         self._tasks.start(self.throttle.run())
-        self._tasks.start(self.primary.watch(self._tell))
+        self._tasks.start(self.primary.watch(self._publish_news))
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -198,7 +198,7 @@ class Agent:
                 self.secondary.receiving = await self.snapshot.make(command.before)
             case do.StopReceiving():
                 await self.secondary.stop()
-                self._tell_if_unchanged()
+                self._post_if_unchanged()
             case do.StartResync():
                 self._connection_tasks.start(self._resync_peer(command.session))
             case do.Checkpoint():
@@ -214,7 +214,7 @@ class Agent:
             case do.ClearActivityLog():
                 self.journal.clear()
             case do.Tell():
-                self._tell(command)
+                self._publish_news(command)
             case do.OrderDone():
                 self._answer_order(command.order, self._mount_error)
             case do.OrderRefused():
@@ -228,10 +228,10 @@ class Agent:
         with contextlib.suppress(OSError):
             await asyncio.to_thread(self.journal.sync, self.files.root)
         if self.journal.is_untrusted:
-            self._tell_of_failed_writes()
+            self._post_disk_failed()
         usable = self.journal.recover(is_new=self.files.record.record is None)
         self.post(on.Recovered(log_usable=usable))
-        self._tell_if_unchanged()
+        self._post_if_unchanged()
 
     def _persist(self, command: do.Persist) -> None:
         self.files.record.write(command.record)
@@ -288,15 +288,15 @@ class Agent:
         try:
             await asyncio.to_thread(self.journal.sync, self.files.root)
         except OSError:
-            self._tell_of_failed_writes()
+            self._post_disk_failed()
             return
         self.secondary.received = False
         await self.primary.received_is_synced()
 
-    def _tell_of_failed_writes(self) -> None:
+    def _post_disk_failed(self) -> None:
         self.post(on.DiskFailed(_FAILED_BEFORE))
 
-    def _tell_if_unchanged(self) -> None:
+    def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is as whole as before."""
         if (before := self.snapshot.untouched_record) is not None:
             self.post(on.CopyIsIntact(before, from_snapshot=False))
@@ -380,7 +380,7 @@ class Agent:
         else:
             answer.set_result(None)
 
-    def _tell(self, news: do.Tell) -> None:
+    def _publish_news(self, news: do.Tell) -> None:
         data = {name: str(value) for name, value in news.data.items()}
         event = {"at": utc_text(), "type": news.news.value, "text": news.text, "data": data}
         self.events.append(event)

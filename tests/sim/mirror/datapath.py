@@ -77,7 +77,7 @@ class SimDataPath:
         self.verifying = False
         self.target_bitmap: Bitmap | None = None
         """What the target's activity log names."""
-        self._told: set[Cell] = set()
+        self._reported: set[Cell] = set()
         self._events: deque[tuple[int, Callable[[], None]]] = deque()
         self._number = self._asked = self._confirmed = 0
         self.seq = self.sent = self.applied = 0
@@ -103,7 +103,7 @@ class SimDataPath:
             self.jobs.append(self._sync_received(self.log))
         self.log.wants_dump = True
         self.log.write_to(self.host.journal)
-        self._told.clear()
+        self._reported.clear()
         self.state = MountState.ALONE if self.gate is AckGate.ALONE else MountState.UNDECIDED
         self.accepting, self.draining = True, False
         if self.host.repairing:
@@ -212,11 +212,11 @@ class SimDataPath:
         for cell in op.cells:
             zone, bit = cell
             whole = coarse(zone)
-            if (whole, 0) not in self._told:
-                self._told.add((whole, 0))
+            if (whole, 0) not in self._reported:
+                self._reported.add((whole, 0))
                 self._asked = self.tell(lambda whole=whole: log.coarse(whole))  # type: ignore[misc]
-            if self.state is not MountState.PAIRED and cell not in self._told:
-                self._told.add(cell)
+            if self.state is not MountState.PAIRED and cell not in self._reported:
+                self._reported.add(cell)
                 self.tell(lambda zone=zone, bit=bit: log.fine(zone, bit))  # type: ignore[misc]
         op.announced = self._asked
 
@@ -271,12 +271,12 @@ class SimDataPath:
         return number
 
     def between_changes(self) -> Job:
-        """Wait until no change is under way. From then on all zones are told anew."""
+        """Wait until no change is under way. From then on all zones are reported anew."""
         self._locks += 1
         try:
             while any(op.announced is not None for op in self.ops):
                 yield
-            self._told.clear()
+            self._reported.clear()
         finally:
             self._locks -= 1
 
@@ -290,7 +290,7 @@ class SimDataPath:
         """Both copies are equal, and no change is under way: from now on each goes to both."""
         assert self.log is not None
         self.state = MountState.PAIRED
-        self._told.clear()
+        self._reported.clear()
         self.tell(self.log.attached)
         self._let_return()
 
@@ -332,7 +332,7 @@ class SimDataPath:
             if self.session is not None:
                 self.host.world.stream(self.session, over=True)
             self.state = MountState.UNDECIDED
-            self._told.clear()
+            self._reported.clear()
             self.tell(self.log.peer_lost)
             for op in self.ops:
                 op.waits, op.frame = op.waits or not op.done_here, None
@@ -341,7 +341,7 @@ class SimDataPath:
         """Changes return without the peer."""
         if self.log is not None and self.state is not MountState.PAIRED:
             self.state = MountState.ALONE
-            self._told.clear()
+            self._reported.clear()
             self._let_return()
 
     def set_gate(self, gate: AckGate) -> None:
