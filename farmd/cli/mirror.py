@@ -246,7 +246,7 @@ def resync(
     limit: Annotated[
         float | None,
         typer.Option(
-            "--limit", metavar="MB/S", help="Start no resync; only limit how fast resyncs send, until this node stops"
+            "--limit", metavar="MB/S", help="Start no resync; only limit how fast resyncs send, until `mirror stop`"
         ),
     ] = None,
 ) -> None:

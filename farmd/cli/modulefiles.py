@@ -31,7 +31,7 @@ _STOP_S = 60.0
 _PLAN_S = 30.0
 """A busy server takes its time to say where a service has its data."""
 PROMOTION_S = 60.0
-"""More than a mirror's node gives an order."""
+"""More than a mirror's agent gives an order."""
 _FIRST_S = 0.1
 """farmd that starts again for a change still answers with the old modules for a moment."""
 

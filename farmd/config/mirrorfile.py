@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One node's settings for a mirror: `STATE/NAME/mirror.toml`, written by `farmctl mirror create`.
 
-The folder also holds the node's record, its register, the records of compared files, and the socket of its process. A
+The folder also holds the node's record, its register, the records of compared files, and the socket of its agent. A
 mirror may have several directories, with one order of all writes, one state and one promotion. Then each directory has
 a name that is the same on both nodes. Its path may differ.
 """
@@ -28,7 +28,7 @@ from farmd.model.nodes import NodeId
 
 FILE = "mirror.toml"
 WANTED = "wanted"
-"""A file of this name exists as long as farmd must keep the mirror's node running, also after a reboot."""
+"""A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
 TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "trial-result"
 """Between farmd and the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
@@ -52,7 +52,7 @@ class Directory:
     image_bytes: int = 0
     """Image mode: the directory holds one file of this size, which the primary mounts over it. 0: file mode."""
     own_mount: bool = False
-    """The directory is a mount point. If nothing is mounted there, the node does not start."""
+    """The directory is a mount point. If nothing is mounted there, the agent does not start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ class MirrorConfig:
 
     @property
     def stopped(self) -> dict[str, Any]:
-        """The status of a node that does not run."""
+        """The status of a mirror whose agent does not run."""
         return {**self.identity, "role": "stopped", "in_sync": False, "why": "it does not run on this node"}
 
     @property
@@ -352,7 +352,7 @@ def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> Non
     """Write the settings to `folder`, which is made.
 
     Raises Refused if it has settings already: its record may belong to the only good copy. `replace_it` allows it, for
-    new settings of the same mirror. They count from the node's next start.
+    new settings of the same mirror. They count from the agent's next start.
     """
     path = folder / FILE
     if path.exists() and not replace_it:

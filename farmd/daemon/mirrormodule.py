@@ -263,7 +263,7 @@ class MirrorModule:
         return seen
 
     async def _ask_for_it(self) -> None:
-        """Have farmd on the other node end the application and hand over. If it does not answer twice, its mirror does:
+        """Have farmd on the other node end the application and hand over. If it does not answer twice, its agent does:
         then the application loses its files, as when its server is cut off.
         """
         self._vain_questions += 1

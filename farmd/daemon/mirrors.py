@@ -38,7 +38,7 @@ from farmd.model.answers import ProblemData
 _REGISTER_S = 2.5
 """Longer than a store may take."""
 _ORDER_S = 45.0
-"""More than a node gives its own work (`farmd.mirror.node.calls`)."""
+"""More than an agent gives its own work (`farmd.mirror.node.calls`)."""
 _STATUS_S = 1.0
 """For the status of the whole server, which one hanging mirror must not hold up."""
 _PATIENCE_S = 10.0
@@ -206,7 +206,7 @@ class Mirrors(Part):
         raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
-        """Not wanted from now on, unless the node refuses."""
+        """Not wanted from now on, unless the agent refuses."""
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         try:

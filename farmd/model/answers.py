@@ -203,7 +203,7 @@ class MirrorData(TypedDict):
 
     name: str
     role: str
-    """`stopped` if it does not run, else as the mirror's process says: `primary`, `secondary`, ..."""
+    """`stopped` if it does not run, else as the mirror's agent says: `primary`, `secondary`, ..."""
     in_sync: bool
     directory: str
     why: str

@@ -56,7 +56,7 @@ class CopyRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class CopySeen:
-    """What the mirror's process says."""
+    """What the mirror's agent says."""
 
     role: CopyRole
     in_sync: bool = False
@@ -94,7 +94,7 @@ class PairSeen:
 
 
 class MirrorVerb(StrEnum):
-    """Orders that the mirror's process knows."""
+    """Orders that the mirror's agent knows."""
 
     PROMOTE = "promote"
     DEMOTE = "demote"

@@ -91,7 +91,7 @@ class MirrorNode:
     def directories(self) -> list[Path]:
         """What is in those directories now: as programs see them on the primary, else the copy below their covers.
 
-        If the node is stopped, this mounts the copies as the node would.
+        If the agent is stopped, this mounts the copies as the agent would.
         """
         folder = self.state / "m"
         below = folder / BACKING
@@ -231,7 +231,7 @@ class MirrorNode:
         return int(pid)
 
     def pids(self) -> list[int]:
-        """This node's process and its data path's."""
+        """The process ids of this node's agent and its children."""
         if not (self.state / "m/lock").exists():
             return []
         pattern = f"farmd.mirror.node ({self.state}|{self.run}/mirrors)/m"

@@ -31,7 +31,7 @@ def _cover(node: MirrorNode, code: int = 0) -> str:
 
 
 def _below(place: Path, words: str, uncover: str = "umount {}") -> subprocess.Popen[bytes]:
-    """A shell that takes the cover off `place`, and then works there: at once, as the node covers it again."""
+    """A shell that takes the cover off `place`, and then works there: at once, as the agent covers it again."""
     return subprocess.Popen(["sh", "-c", f"{uncover.format(place)}; cd {place}; {words}"])
 
 

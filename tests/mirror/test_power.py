@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Loss of power on disks with a volatile cache, below the replicated directory and the node's own records alike.
 
-What was acknowledged as durable is there, and the journal, the generation and the record are whole: the node starts.
+What was acknowledged as durable is there, and the journal, the generation and the record are whole: the agent starts.
 `FARMD_MIRROR_POWER_LOSSES=50` is longer.
 """
 

@@ -216,12 +216,12 @@ def _hung(lab: Lab, node: str) -> None:
 
 
 def _mirror(lab: Lab, node: str) -> None:
-    """The mirror's process on the primary is killed."""
+    """The mirror's agent on the primary is killed."""
     must(lab, node, "systemctl", "kill", "--kill-whom=main", "--signal=KILL", "farm-mirror@db")
 
 
 def _agent(lab: Lab, node: str) -> None:
-    """The mirror's process on the primary hangs, and its database does not: clients commit until farmd ends both."""
+    """The mirror's agent on the primary hangs, and its database does not: clients commit until farmd ends both."""
     must(lab, node, "systemctl", "kill", "--kill-whom=main", "--signal=STOP", "farm-mirror@db")
     Farm(lab).wait("farmd sees that", lambda: database.state(lab, node) != "PRIM (Ready)", seconds=60)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of a mirror's node at a bad moment: a peer that is back at once, a child that ends, a crash while copying."""
+"""Parts of a mirror's agent at a bad moment: a peer that is back at once, a child that ends, a crash while copying."""
 
 from __future__ import annotations
 

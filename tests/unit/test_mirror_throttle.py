@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The throttle's shell: counters of the data path in, rates out; and what a promotion tells of its time."""
+"""The throttle: counters of the data path in, rates out; and what a promotion tells of its time."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class LogKeeper:
     ) -> None:
         """Read the journal and start the threads. A damaged journal means that everything may differ.
 
-        `tell` gets each event that the node must know of. `failed` gets the reason if the journal cannot be written.
+        `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `covers_unsynced`: the journal says "everything" only because of `ActivityLog.cover_unsynced`.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
@@ -169,25 +169,25 @@ class LogKeeper:
 
     def _take_some(self) -> int:
         events = self.fs.events()
-        for_node: list[DataEvent] = []
+        for_agent: list[DataEvent] = []
         with self._lock:
             for event in events:
                 self._log.reached(event.number)
                 if not self._apply(event):
-                    for_node.append(event)
+                    for_agent.append(event)
             self._log.write_to(self._file)
             # A peer that was just attached has everything, so a checkpoint now empties the log.
             room = self._log.has_many_hot_zones or any(event.kind is EventKind.ATTACHED for event in events)
         if events:
             self.fs.confirm(events[-1].number)
-        for event in for_node:
+        for event in for_agent:
             self._tell(event)
         if room:
             self._wants_room.set()
         return len(events)
 
     def _apply(self, event: DataEvent) -> bool:
-        """Put the event into the log. False: the node must hear of it."""
+        """Put the event into the log. False: the agent must hear of it."""
         log, handle = self._log, event.handle
         where = (event.parent, event.name) if event.parent else None
         match event.kind:
@@ -241,7 +241,7 @@ class LogKeeper:
                 elif self._has_something():
                     self._do_between_changes(self._log.cool)
             except FarmError:
-                continue  # the peer was lost, which an event tells the node, or this node ends
+                continue  # the peer was lost, which an event tells the agent, or this process ends
 
     def _has_something(self) -> bool:
         with self._lock:

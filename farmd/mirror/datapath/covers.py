@@ -13,7 +13,7 @@ Without a cover: 1. a database starts before its mirror, and writes to the backi
 these writes, and the next failover loses them. With it, the database finds no data and fails at once.
 
 With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
-only while the node runs. The cover stays when the node is stopped.
+only while the agent runs. The cover stays when the agent is stopped.
 
 The kernel's table of mounts shows with each cover the path that it was made for: `farmd-cover[/srv/data]` in `findmnt`.
 So a cover is found also after somebody has renamed a folder above it, or has mounted over one.
@@ -62,7 +62,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 
 
 def cover(config: MirrorConfig, folder: Path) -> None:
-    """Cover every directory that is not covered yet. Only with the node's lock held, or at boot, before the node runs.
+    """Cover every directory that is not covered yet. Only with the agent's lock held, or at boot before it runs.
 
     Raises Refused if programs have files open in a backing directory: what they write there would be lost.
     """
@@ -82,7 +82,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
 
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:
-    """Mount the backing directories in `folder`, without uncovering them. Only with the node's lock held."""
+    """Mount the backing directories in `folder`, without uncovering them. Only with the agent's lock held."""
     close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
@@ -119,7 +119,7 @@ def close_copies(folder: Path) -> None:
 
 @contextmanager
 def closed_after_failure(folder: Path) -> Iterator[None]:
-    """If the node cannot start, close the copies. Their mounts would keep a wrongly mounted disk in use."""
+    """If the agent cannot start, close the copies. Their mounts would keep a wrongly mounted disk in use."""
     try:
         yield
     except (FarmError, OSError):
@@ -128,10 +128,10 @@ def closed_after_failure(folder: Path) -> Iterator[None]:
 
 
 def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
-    """While the node runs: raise Refused if a directory's path no longer leads to this node's copy.
+    """While the agent runs: raise Refused if a directory's path no longer leads to this node's copy.
 
     Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. What is at the
-    path now belongs to that person: the node must neither cover it nor count its own copy as what programs use.
+    path now belongs to that person: the agent must neither cover it nor count its own copy as what programs use.
     """
     table = MountTable()
     for each in config.directories:
@@ -145,7 +145,7 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_cover_moved(folder: Path, path: Path) -> None:
-    """As `refuse_if_moved`, while the node does not run. Then only the cover tells where the copy is."""
+    """As `refuse_if_moved`, while the agent does not run. Then only the cover tells where the copy is."""
     if path.resolve() == path and directoryidentity.is_remembered(folder, path):
         return  # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
     table = MountTable()
@@ -182,7 +182,7 @@ def _moved(table: MountTable, path: Path) -> Refused:
 
 
 def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
-    """While the node runs: cover again what somebody uncovered. Returns those paths. Raises FarmError.
+    """While the agent runs: cover again what somebody uncovered. Returns those paths. Raises FarmError.
 
     A person who finds the directory empty may mount its disk again, above the cover. That uncovers it, too.
     """
@@ -200,7 +200,7 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
 def uncover(config: MirrorConfig, folder: Path) -> None:
     """Remove the covers, and what is mounted in `folder`: the directories are ordinary ones again.
 
-    Only with the node's lock held. Raises KernelError if something stays mounted. Then `folder` must not be deleted:
+    Only with the agent's lock held. Raises KernelError if something stays mounted. Then `folder` must not be deleted:
     the mount `backing` in it leads to the person's own files.
     """
     for path in config.paths:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prepares a node's directories: takes the node's lock, removes old mounts, opens the backing directories below the covers."""
+"""Prepares a node's directories: takes the agent's lock, removes old mounts, opens the backing directories."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernelmounts import layers, remove_dead, top
 
 POINT = "mount"
-"""Folder in the node's folder on which the mirror's own file system is mounted. Programs see it at the directories."""
+"""Where in the mirror's folder its own file system is mounted. Programs see it at the directories."""
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
-    """Take the lock of this node's processes, and return its descriptor. Raises Refused after `wait_s` seconds, and
-    NotFound if the mirror was removed in that time.
+    """Take the lock of the agent and its children, and return its descriptor. Raises Refused after `wait_s` seconds,
+    and NotFound if the mirror was removed in that time.
 
-    The node's child processes inherit the lock. So when this returns, no process of an earlier run can still change the
-    copy.
+    The children inherit the lock. So when this returns, no process of an earlier run can still change the copy.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     end = time.monotonic() + wait_s
@@ -74,14 +73,14 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:
-    """Unmount what earlier runs of the node left mounted. Only with the node's lock held."""
+    """Unmount what earlier runs of the agent left mounted. Only with the agent's lock held."""
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)
 
 
 def open_root(config: MirrorConfig, folder: Path) -> int:
-    """Cover the directories and open the backing one, or one root over several of them (`cext/mirror/compose.c`).
+    """Cover the directories and open the backing directory, or one root over several of them (`cext/mirror/compose.c`).
 
     Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
     """
@@ -150,9 +149,9 @@ def refuse_subvolumes(config: MirrorConfig) -> None:
 
 
 def unseen(mounted: Mapping[str, str]) -> list[str]:
-    """A warning for each path at which this process does not see what the node has `mounted` (devices by path).
+    """A warning for each path at which this process does not see what the agent has `mounted` (devices by path).
 
-    That is so if the node was started in its own mount namespace (`ip netns exec`, `unshare -m`, PrivateMounts in a
+    That is so if the agent was started in its own mount namespace (`ip netns exec`, `unshare -m`, PrivateMounts in a
     unit). Writes from here then do not reach the mirror.
     """
     return [

@@ -5,7 +5,7 @@ FOLDER, which holds the node's settings and records, is deleted. The replicated 
 ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. An image
 gives its files back (`packing`).
 
-After a node was killed, a directory's files can still be reached through a mount below FOLDER. Deleting FOLDER then
+After an agent was killed, a directory's files can still be reached through a mount below FOLDER. Deleting FOLDER then
 would delete those files, too.
 """
 
@@ -38,7 +38,7 @@ def remove(folder: Path) -> None:
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
-        if config.image_bytes and (folder / "record").exists():  # Else the node has never touched the directory.
+        if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
             _give_back(config, folder)
         uncover(config, folder)
         delete(folder)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.mirror.node FOLDER` runs one node of one mirror until an order or SIGTERM stops it.
+"""`python -m farmd.mirror.node FOLDER` runs a mirror's agent until an order or SIGTERM stops it.
 
 FOLDER holds the node's `mirror.toml`. A primary resigns before it stops. The log goes to standard error.
 """
@@ -48,7 +48,7 @@ async def _run(folder: Path) -> None:
 
 def main() -> int:
     """Return the exit status: 0 after a stop, 1 after an error, with its reason on standard error."""
-    parser = argparse.ArgumentParser("farmd.mirror.node", description="One node of one mirror.")
+    parser = argparse.ArgumentParser("farmd.mirror.node", description="A mirror's agent on this node.")
     parser.add_argument("folder", type=Path)
     parser.add_argument("--debug", action="store_true", help="log every command of the core")
     arguments = parser.parse_args()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the peer and the arbiter to new addresses while the node runs, and checks that the register is not lost.
+"""Follows the peer and the arbiter to new addresses while the agent runs, and checks that the register is not lost.
 
 If the nodes asked different arbiters, both nodes could become primary. So the secondary changes to the new arbiter
 first, and tells the primary. Then the primary changes, too, and claims the new register

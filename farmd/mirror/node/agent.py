@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A mirror's node: its main loop gives events to the core one by one, and carries out the core's commands in order.
+"""A mirror's agent: its main loop gives events to the core one by one, and carries out the core's commands in order.
 
-    peer, data path, disk, people --- events ---> queue ---> core --- commands ---> the parts of this node
+    peer, data path, disk, people --- events ---> queue ---> core --- commands ---> the parts of the agent
                                         ^                                                |
                                         '------------ tasks that end with an event ------'
 
@@ -62,7 +62,7 @@ _log = logging.getLogger(__name__)
 
 
 class Agent:
-    """One node: the core, the parts that do its work, and the loop between them."""
+    """The core, the parts that do its work, and the loop between them."""
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config, self.folder, self.files = config, folder, files
@@ -78,7 +78,7 @@ class Agent:
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
-        """They run until this node stops."""
+        """They run until the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
         """They are cancelled when the peer is lost."""
         self._halted = False
@@ -110,7 +110,7 @@ class Agent:
         )
 
     async def run(self) -> None:
-        """Run until an order stops the node."""
+        """Run until an order stops the agent."""
         if (record := self.files.record.record) is not None and record.uptodate:
             self.arbiter.follow(record.generation)
         self.snapshot.remove_leftovers()
@@ -374,7 +374,7 @@ class Agent:
         self.promotion_times.end(order, error)
         answer = self._orders.get(id(order))
         if answer is None or answer.done():
-            return  # the node gave this order to itself, or nobody waits any more
+            return  # the agent gave this order to itself, or nobody waits any more
         if error is not None:
             answer.set_exception(error)
         else:

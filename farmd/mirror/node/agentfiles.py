@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what a node works with: first its lock, then the backing directories below their covers, then its record."""
+"""Opens what an agent works with: first its lock, then the backing directories below their covers, then its record."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from farmd.mirror.protocol.generation import BLANK
 
 
 class AgentFiles:
-    """What a node has open from its start to its end."""
+    """What an agent has open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Raises FarmError or OSError if the node cannot start. Then no backing directory stays mounted in `folder`."""
+        """Raises FarmError or OSError if the agent cannot start. Then `folder` has no backing directory mounted."""
         self.keys = Keys(Path(config.keys)).check(config.node) if config.keys else None
         self.lock = directories.lock(folder / "lock")
-        """Keeps other runs of this node out, until this process and all its children have closed the descriptor."""
+        """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""
         refuse_half_removed(folder)
         first = config.directories[0]
         self.image = Image(Path(first.path), folder, first.name) if first.image_bytes else None
@@ -36,7 +36,7 @@ class AgentFiles:
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         if holds_copy and not all(map(covers.is_covered, config.paths)):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
-            # disk is mounted over the cover (`nofail`), and a database starts there. 3. This node covers it again. No
+            # disk is mounted over the cover (`nofail`), and a database starts there. 3. The agent covers it again. No
             # log names what the database has written.
             replace_file(folder / MUST_COMPARE_ALL, b"")
         if not holds_copy:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers farmd's calls to a mirror's node: its status, and the orders of `farmctl mirror`."""
+"""Answers farmd's calls to a mirror's agent: its status, and the orders of `farmctl mirror`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class AgentCalls:
             return {}
         if what == "written":
             return {"data": await self._agent.secondary.written()}
-        raise FarmError("the mirror's node", f"it does not know {what!r}", "Restart the mirror on this node")
+        raise FarmError("the mirror's agent", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
         """Whether the register says that the peer has taken over. Then this node hangs up, and so steps down."""
@@ -81,7 +81,7 @@ class AgentCalls:
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
         if verb in ("swap", "verify", "diff"):
-            await self._agent.primary.refuse_if_moved()  # The node looks by itself only once a second.
+            await self._agent.primary.refuse_if_moved()  # The agent looks by itself only once a second.
         if verb in ("verify", "diff"):
             agent, repair = self._agent, bool(body.get("repair"))
             connected = agent.peer.control is not None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts a child process of the node (`farmd.mirror.node.worker`) and talks to it over a socket."""
+"""Starts a child process of the agent (`farmd.mirror.node.worker`) and talks to it over a socket."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 """The journal (the activity log's file) of a node that has nothing mounted, and two marker files beside it.
 
 While the directory is mounted, the data path's process writes the journal (`farmd.mirror.changelog.logkeeper`). At
-other times the node itself reads and replaces it, as the core commands.
+other times the agent itself reads and replaces it, as the core commands.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FILE = "journal"
 MUST_COMPARE_ALL = "repairing"
 """While this file exists, the next resync must compare everything.
 
-It exists during a repair, because no log names half-repaired files. The node also makes it at its start if programs
+It exists during a repair, because no log names half-repaired files. The agent also makes it at its start if programs
 could write to the backing directory, and while it waits for the data path to write "everything" into the journal.
 """
 UNTRUSTED = "records/untrusted"

@@ -133,7 +133,7 @@ class PrimarySide:
                 await self._data_path().do("refuse")
             elif gate is AckGate.CLOSED and self._child is not None:
                 await self._end()
-        except KernelError as error:  # the data path is dead or hangs; the node must go on
+        except KernelError as error:  # the data path is dead or hangs; the agent must go on
             self._post(LocalFailure(str(error)))
 
     async def detach(self) -> None:

@@ -3,10 +3,10 @@
 
 If the primary is lost during the resync, `promote --accept stale` takes the copy back to its snapshot. The snapshot
 lies beside the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When the snapshot is durable,
-the node writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks (XFS,
-Btrfs), and a directory that is not itself a mount point.
+the agent writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks
+(XFS, Btrfs), and a directory that is not itself a mount point.
 
-People can change or remove the snapshot like any folder. So the node keeps its fingerprint in `FOLDER/whole.sum`, and
+People can change or remove the snapshot like any folder. So the agent keeps its fingerprint in `FOLDER/whole.sum`, and
 takes the copy back only to a snapshot that still has this fingerprint.
 """
 
@@ -42,14 +42,14 @@ from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 FICLONE = 0x40049409
 _WHOLE = "whole"
 _WAIT_S = 2.0
-"""Seconds that the node's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
+"""Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
 _REST = 20
 """After a look at the snapshot, `look` rests for this many times as long as the look took."""
 
 
 class CopySnapshot:
-    """The snapshot of one node's copy. Call the methods only in the node's event loop."""
+    """The snapshot of one node's copy. Call the methods only in the agent's event loop."""
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder, self._config = folder, config
@@ -82,12 +82,12 @@ class CopySnapshot:
             sync_folder(self.before.parent)
 
     def remove_leftovers(self) -> None:
-        """At the node's start: remove what a crash has left of a snapshot that was half made or half removed."""
+        """At the agent's start: remove what a crash has left of a snapshot that was half made or half removed."""
         if not self._path.exists():
             self._begin(self._remove)
 
     def record_written(self, record: MirrorRecord) -> None:
-        """The node has written `record`. If the copy is up to date again, remove the snapshot."""
+        """The agent has written `record`. If the copy is up to date again, remove the snapshot."""
         if not record.uptodate:
             return
         self.begin_change()

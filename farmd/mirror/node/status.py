@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The status of a mirror's node, JSON-ready: the core's state and the counters of the data path."""
+"""The status of a mirror's agent, JSON-ready: the core's state and the counters of the data path."""
 
 from __future__ import annotations
 

@@ -125,9 +125,9 @@ async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
 
     Raises FarmError.
     """
-    line = await Line.connect(folder / SOCKET, "the mirror's node")
+    line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
-        raise DaemonUnreachable("the mirror's node", "it does not run", "See `farmctl mirror status`")
+        raise DaemonUnreachable("the mirror's agent", "it does not run", "See `farmctl mirror status`")
     listening = asyncio.create_task(line.listen(lambda _: None))
     zones = _WrittenZones(line, clones[0])
     try:

@@ -211,7 +211,7 @@ class OrderRefused:
 
 @dataclass(frozen=True, slots=True)
 class StopAgent:
-    """This node is stopped."""
+    """End the agent."""
 
 
 Command = (

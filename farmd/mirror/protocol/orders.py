@@ -59,7 +59,7 @@ class GiveUp:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Stop this node. A primary resigns first."""
+    """Stop this node's agent. A primary resigns first."""
 
 
 Order = Promote | Demote | ResyncOrder | VerifyOrder | GiveUp | Stop
