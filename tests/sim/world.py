@@ -171,8 +171,7 @@ class World:
             placement=file.placement,
             weights=(table,) * len(file.groups),
             timing=file.timing,
-            fenced=frozenset(range(len(file.groups))) if self.farm.fenced else frozenset(),
-            copies={0: frozenset({NodeId(1), NodeId(2)})} if self.farm.fenced else {},
+            copies={group: frozenset({NodeId(1), NodeId(2)}) for group in range(len(file.groups)) if self.farm.fenced},
             profile=self.farm.profile,
         )
 

@@ -158,7 +158,7 @@ def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
 def test_it_stays_where_a_database_runs(tmp_path: Path, has_database: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """No daemon could hand it over, so nobody would serve it."""
     monkeypatch.setattr(unattended, "is_spared", lambda _: True)
-    monkeypatch.setattr(FarmConfig, "fenced", frozenset({1} if has_database else ()))
+    monkeypatch.setattr(FarmConfig, "copies", {1: frozenset({1, 2})} if has_database else {})
     filter_ = Filter()
 
     async def scene() -> None:

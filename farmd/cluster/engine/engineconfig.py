@@ -58,7 +58,6 @@ class EngineConfig:
             config_id=config_id(config, hash_key),
             groups=tuple(group.name for group in config.groups),
             placement=placement(config, hash_key),
-            fenced=config.fenced,
             copies=config.copies,
             names={member.id: member.name for member in config.members},
         )
@@ -83,7 +82,7 @@ class EngineConfig:
             "file": settings.config_id,
             "groups": settings.groups,
             "placement": [astuple(one) for one in settings.placement],
-            "fenced": sorted(settings.fenced),
+            "fenced": sorted(settings.fenced),  # An engine of commit a3a6c463 or older reads this.
             "copies": [[group, *sorted(nodes)] for group, nodes in settings.copies.items()],
             "rules": [[str(rule.vip), *astuple(rule)[:2], *astuple(rule)[3:]] for rule in self.rules],
             "members": [[node, settings.name(node), *places] for node, places in self.endpoints.addresses.items()],
@@ -109,7 +108,6 @@ class EngineConfig:
             config_id=ConfigId(data["file"]),
             groups=tuple(data["groups"]),
             placement=tuple(Placed(*one) for one in data["placement"]),
-            fenced=frozenset(data.get("fenced", ())),
             copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data.get("copies", ())},
             names={NodeId(node): name for node, name, *_ in data["members"]},
         )

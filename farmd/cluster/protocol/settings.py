@@ -55,8 +55,6 @@ class Settings:
     """Names, by which groups keep their weights and buckets when another configuration comes into force."""
     placement: tuple[Placed, ...] = ()
     """Which clients share a bucket."""
-    fenced: frozenset[int] = frozenset()
-    """Groups of databases: when another node takes them, this one must not answer their clients any more."""
     copies: Mapping[int, frozenset[NodeId]] = field(default_factory=dict)
     """By group of a database, the two nodes that have its data."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
@@ -79,6 +77,11 @@ class Settings:
     def everyone(self) -> frozenset[NodeId]:
         """Serving members and witnesses."""
         return self.nodes | self.witnesses
+
+    @property
+    def fenced(self) -> frozenset[int]:
+        """Groups of databases: when another node takes them, this one must not answer their clients any more."""
+        return frozenset(self.copies)
 
     @property
     def may_be_alone(self) -> bool:
