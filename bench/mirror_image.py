@@ -25,8 +25,9 @@ from pathlib import Path
 
 from bench.mirror_places import disk
 from bench.report import publish, table
+from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.image import FILE, Image
+from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.pair import Pair
 from tests.mirror.trees import differences
@@ -67,7 +68,7 @@ def place(case: str, disks: tuple[Path, Path]) -> Iterator[Path]:
     pair = Pair(disks[0], disks[1], ack="strict")
     if case == "image mode":
         pack(pair.backing, IMAGE_BYTES, pair.base)
-        subprocess.run(["cp", "--sparse=always", "-p", pair.backing / FILE, pair.copy / FILE], check=True)
+        subprocess.run(["cp", "--sparse=always", "-p", pair.backing / IMAGE_FILE, pair.copy / IMAGE_FILE], check=True)
         shutil.copystat(pair.backing, pair.copy)
     with pair:
         pair.join()

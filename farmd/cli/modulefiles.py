@@ -257,10 +257,12 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
 
 
 def _out_of_image(copy: Mapping[str, Any]) -> str:
+    from farmd.config.mirrorfile import IMAGE_FILE
+
     place = copy["directory"]
     return (
         f".\nEach server copies the files out of the image, and lists the mirror until then: `farmctl mirror status`."
-        f"\nIf {place} holds only farmd.image then, as on a full disk, run: mount -o loop {place}/farmd.image {place}"
+        f"\nIf {place} holds only {IMAGE_FILE} then, as on a full disk, run: mount -o loop {place}/{IMAGE_FILE} {place}"
     )
 
 

@@ -30,6 +30,8 @@ FILE = "mirror.toml"
 WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
+IMAGE_FILE = "farmd.image"
+"""Image mode: the only file in the replicated directory."""
 TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "trial-result"
 """Between farmd and the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
 ACKS = ("strict", "barrier", "async")

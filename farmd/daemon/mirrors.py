@@ -23,7 +23,7 @@ from farmd.base.durable import sync_folder
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut, error_of
 from farmd.base.line import Message
 from farmd.base.waiting import to_next
-from farmd.config.mirrorfile import FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
+from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body
 from farmd.daemon.keptprocess import KeptProcess
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
@@ -243,7 +243,7 @@ class Mirrors(Part):
             raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
-            mount = f"mount -o loop {config.directory}/farmd.image {config.directory}"
+            mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
             text = f"mirror {name} is forgotten here, but {said} Its files are still in the image: `{mount}`"
         self._tell("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, Refused
+from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath import packing
-from farmd.mirror.datapath.image import FILE
 from farmd.mirror.datapath.packing import pack, refuse_half_removed, unpack
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
@@ -95,8 +95,8 @@ def test_no_file_is_lost_wherever_the_power_fails(disk: Disk, files: Path, way: 
         disk.mount()
         if way == "in" and line % 2:  # The order is given again, or else the mirror is removed.
             pack(backing, SIZE, folder)
-            assert os.listdir(backing) == [FILE]
-        if way == "out" and os.listdir(backing) != [FILE]:
+            assert os.listdir(backing) == [IMAGE_FILE]
+        if way == "out" and os.listdir(backing) != [IMAGE_FILE]:
             with pytest.raises(Refused, match="removal was interrupted"):
                 refuse_half_removed(folder)
         unpack(backing, folder)
@@ -115,7 +115,7 @@ def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path)
         pack(backing, SIZE, folder)
     with pytest.raises(Refused, match="newer is beside it"):
         unpack(backing, folder)
-    assert sorted(os.listdir(backing)) == [FILE, "newer"]
+    assert sorted(os.listdir(backing)) == [IMAGE_FILE, "newer"]
 
 
 def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
@@ -131,7 +131,7 @@ def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
             filler.write(bytes(1 << 20))
     with pytest.raises(Refused, match="Make room"):
         unpack(backing, folder)
-    assert os.listdir(backing) == [FILE]
+    assert os.listdir(backing) == [IMAGE_FILE]
 
 
 def test_attributes_for_which_an_image_has_no_room_are_not_lost(tmp_path: Path) -> None:

@@ -25,8 +25,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
-from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
-from farmd.mirror.datapath.image import FILE
+from farmd.config.mirrorfile import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.node import trial
 from farmd.mirror.node.clone import ImageClone
 from farmd.modules.catalogue import trial_script
@@ -166,13 +165,13 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
     def clone(name: str, *, then: Callable[[], object]) -> Path:
         class Overtaken(ImageClone):
             def follow(self) -> None:
-                is_first = not (self.place / FILE).exists()
+                is_first = not (self.place / IMAGE_FILE).exists()
                 super().follow()
                 if is_first:
                     then()
 
         asyncio.run(trial._stand_still(two.state / "m", [Overtaken(two.data, two.home / name)]))
-        return two.home / name / FILE
+        return two.home / name / IMAGE_FILE
 
     def change() -> None:
         script = "rm gone; head -c 3M /dev/urandom >new; sync -f .; fstrim .; fsfreeze -f ."
@@ -188,7 +187,7 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
         (one.data / "gone").write_bytes(os.urandom(5 << 20))
         begin(nodes)
         try:
-            assert filecmp.cmp(clone("changed", then=change), two.data / FILE, shallow=False)
+            assert filecmp.cmp(clone("changed", then=change), two.data / IMAGE_FILE, shallow=False)
         finally:
             subprocess.run(["fsfreeze", "-u", one.data], check=False)
         with pytest.raises(Refused, match="a resync has changed it"):

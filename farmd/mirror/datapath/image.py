@@ -20,11 +20,11 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
+from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.datapath.mounttable import MountTable
 
-FILE = "farmd.image"
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"
 _NOATIME, _DETACH = 1024, 2
@@ -44,7 +44,7 @@ class Image:
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
         """`name`: that of the directory, if its mirror has several."""
-        self._directory, self._file = directory, Path(name, FILE)
+        self._directory, self._file = directory, Path(name, IMAGE_FILE)
         self.point = folder / POINT
         """Where the mirror's own file system is mounted."""
         self.point.mkdir(mode=0o700, exist_ok=True)
@@ -123,7 +123,7 @@ class Image:
             file = os.open(self.point / self._file, os.O_RDWR | os.O_DIRECT | os.O_CLOEXEC)
         except FileNotFoundError as error:
             step = "Put it back, or create the mirror anew with --image"
-            raise KernelError(f"{self._directory}/{FILE}", "the image is not there", step) from error
+            raise KernelError(f"{self._directory}/{IMAGE_FILE}", "the image is not there", step) from error
         try:
             with scoped(file):
                 return loop_on(file)
@@ -138,9 +138,9 @@ def loop_on(file: int) -> int:
         for _ in range(_TRIES):
             number = fcntl.ioctl(control, _LOOP_CTL_GET_FREE)
             device = os.open(f"/dev/loop{number}", os.O_RDWR | os.O_CLOEXEC)
-            flags = _AUTOCLEAR | _DIRECT_IO
+            config = _CONFIG.pack(file, BLOCK_BYTES, 0, 0, 0, _AUTOCLEAR | _DIRECT_IO, IMAGE_FILE.encode())
             try:
-                fcntl.ioctl(device, _LOOP_CONFIGURE, _CONFIG.pack(file, BLOCK_BYTES, 0, 0, 0, flags, FILE.encode()))
+                fcntl.ioctl(device, _LOOP_CONFIGURE, config)
                 return device
             except OSError as error:
                 os.close(device)
@@ -155,7 +155,7 @@ def mount_device(device: str, directory: Path) -> None:
     except OSError as error:
         cause = f"the file system in it cannot be mounted ({error.strerror})"
         step = "See the kernel's log; `e2fsck -f` on the image tells more"
-        raise KernelError(f"{directory}/{FILE}", cause, step) from error
+        raise KernelError(f"{directory}/{IMAGE_FILE}", cause, step) from error
 
 
 def _umount(directory: Path, flags: int) -> None:

@@ -22,7 +22,8 @@ from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, KernelError, Refused, reason
 from farmd.base.handles import scoped
 from farmd.base.phrases import in_bytes
-from farmd.mirror.datapath.image import BLOCK_BYTES, FILE, OPTIONS, loop_on
+from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The marks."""
@@ -39,13 +40,13 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
     `folder` is the mirror's. Nobody may write to `backing` meanwhile. Raises FarmError; a later call goes on safely.
     """
     try:
-        if not (backing / FILE).exists():
+        if not (backing / IMAGE_FILE).exists():
             _check_room(backing, backing)
             with scoped(os.open(backing, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
                 _fill(file, size_bytes, backing)
                 replace_file(folder / PACKING, b"")
                 with scoped(os.open(backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as place:
-                    os.link(f"/proc/self/fd/{file}", FILE, dst_dir_fd=place, follow_symlinks=True)
+                    os.link(f"/proc/self/fd/{file}", IMAGE_FILE, dst_dir_fd=place, follow_symlinks=True)
                 os.fsync(file)
         _remove_copies(backing, folder)
         (folder / PACKING).unlink(missing_ok=True)
@@ -57,12 +58,12 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
 
 def unpack(backing: Path, folder: Path) -> None:
     """Put the image's files in its place, if there is an image. Raises FarmError or OSError; then the image stays."""
-    if not (backing / FILE).exists():
+    if not (backing / IMAGE_FILE).exists():
         return
     _remove_copies(backing, folder)
-    with scoped(os.open(backing / FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
-        if os.path.lexists(inside / FILE):
-            raise Refused("the image", f"a file in it is called {FILE}, too", "Copy its files out by hand")
+    with scoped(os.open(backing / IMAGE_FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
+        if os.path.lexists(inside / IMAGE_FILE):
+            raise Refused("the image", f"a file in it is called {IMAGE_FILE}, too", "Copy its files out by hand")
         _check_room(inside, backing)
         replace_file(folder / UNPACKING, b"")
         try:
@@ -70,7 +71,7 @@ def unpack(backing: Path, folder: Path) -> None:
         except (FarmError, OSError):
             _remove_copies(backing, folder)
             raise
-    (backing / FILE).unlink()
+    (backing / IMAGE_FILE).unlink()
     sync_folder(backing)
 
 
@@ -98,10 +99,10 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 def _remove_copies(backing: Path, folder: Path) -> None:
     """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
-    others = sorted(path for path in backing.iterdir() if path.name not in (FILE, _LOST))
+    others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside it in the directory, and nothing says which of them counts"
-        raise Refused(FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
+        raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
         if path.is_dir() and not path.is_symlink():

@@ -21,7 +21,7 @@ from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
-from farmd.mirror.datapath.image import FILE
+from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.native import ZONE_BYTES, ZONES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 
@@ -104,7 +104,7 @@ class ImageClone(DirectoryClone):
 
     def follow(self) -> None:
         """One round. Raises OSError."""
-        source, target = self._source / FILE, self.place / FILE
+        source, target = self._source / IMAGE_FILE, self.place / IMAGE_FILE
         zones, self.written = sorted(self.written), set()
         if self.shares:
             _copy_file(source, target, shares=True)

@@ -30,9 +30,9 @@ from farmd.base.durable import replace_file
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.handles import scoped
 from farmd.base.line import Line
-from farmd.config.mirrorfile import SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
+from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.datapath.image import FILE, loop_on
+from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_ZONES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.snapshot import beside
@@ -97,7 +97,7 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
     """What the room mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
     if not isinstance(clone, ImageClone):
         return str(clone.place)
-    with scoped(os.open(clone.place / FILE, os.O_RDWR)) as file:
+    with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:
         return os.readlink(f"/proc/self/fd/{devices.enter_context(scoped(loop_on(file)))}")
 
 
