@@ -50,6 +50,32 @@ AddArgument = Annotated[
         help="A folder with a module.toml, a .safe package, or a ready module  [default: list the ready ones]",
     ),
 ]
+VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Ready module: its virtual IP")]
+ServiceOption = Annotated[
+    str, typer.Option("--service", metavar="UNIT", help="Ready module: its systemd unit, if farmd does not find it")
+]
+PortOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--port",
+        metavar="80/tcp",
+        help="Ready module: its ports  [default: all on which the service listens]; repeatable",
+    ),
+]
+WithOption = Annotated[
+    str, typer.Option("--with", metavar="NODE", help="Ready module with data: the node that gets the second copy")
+]
+DirectoryOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--directory",
+        metavar="PATH",
+        help="Ready module with data: its directories, if farmd does not find them; repeatable",
+    ),
+]
+ImageOption = Annotated[
+    str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep them in an image, e.g. 20G")
+]
 
 
 @verb()
@@ -83,32 +109,12 @@ def add(
     session: Session,
     source: AddArgument = None,
     settings: SetOption = None,
-    vip: Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Ready module: its virtual IP")] = "",
-    service: Annotated[
-        str, typer.Option("--service", metavar="UNIT", help="Ready module: its systemd unit, if farmd does not find it")
-    ] = "",
-    port: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--port",
-            metavar="80/tcp",
-            help="Ready module: its ports  [default: all on which the service listens]; repeatable",
-        ),
-    ] = None,
-    other: Annotated[
-        str, typer.Option("--with", metavar="NODE", help="Ready module with data: the node that gets the second copy")
-    ] = "",
-    directory: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--directory",
-            metavar="PATH",
-            help="Ready module with data: its directories, if farmd does not find them; repeatable",
-        ),
-    ] = None,
-    image: Annotated[
-        str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep them in an image, e.g. 20G")
-    ] = "",
+    vip: VipOption = "",
+    service: ServiceOption = "",
+    port: PortOption = None,
+    other: WithOption = "",
+    directory: DirectoryOption = None,
+    image: ImageOption = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
