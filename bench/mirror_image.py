@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Small files in image mode, beside file mode, the same image without a mirror, and a bare directory in the same run.
+"""Small files in image mode, beside file mode, the same image without a mirror and a plain directory, in one run.
 
 `python -m bench.mirror_image` takes a minute or two. Both nodes and both disks share this machine; the disks are ext4
 on loop devices on tmpfs, so journal commits are real and seeks are not. `creates` is create, write 4 KiB, close; `and
@@ -154,7 +154,7 @@ def main() -> None:
     print(table(["case", *columns], [[case, *(round(medians[case][name]) for name in columns)] for case in CASES]))
     reached = medians["image mode"]["creates/s"]
     print(f"image mode: {reached:,.0f} creates a second, {'at least' if reached >= GOAL else 'below'} {GOAL:,};")
-    print(f"{reached / medians['bare']['creates/s']:.2f} of the bare directory's in the same run")
+    print(f"{reached / medians['bare']['creates/s']:.2f} of the plain directory's in the same run")
     print(publish("mirror-image", {"rounds": arguments.rounds, "files": arguments.files, "medians": medians}))
 
 

@@ -2,7 +2,7 @@
 """Many small files through a mirror: created, cloned by git, read by tar and removed, beside ext4 in the same run.
 
 `python -m bench.mirror_small` takes half a minute. Both nodes and both disks share this machine; the disks are ext4 on
-loop devices on tmpfs. Shown is the best of several turns, and how many times as long as in the bare directory it took.
+loop devices on tmpfs. Shown is the best of several turns, and how many times as long as in the plain directory it took.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing through a mirror, beside the bare directory in the same run: writes, creates, pgbench, slow links.
+"""Writing through a mirror, beside the plain directory in the same run: writes, creates, pgbench, slow links.
 
 `python -m bench.mirror_write` takes nine minutes, `--quick` three. Both nodes, both disks and the load share
 this machine, and every case runs in turns with all others, so that what disturbs the machine disturbs them all alike.
@@ -9,7 +9,7 @@ those of ext4, at both ends. "CPU" is of the writer and both engines, and little
 
 pgbench runs twice: with the memory that PostgreSQL takes by default, where what a commit costs is what counts; and with
 less than the tables need, where backends write out and read in pages all the time. Before they are measured, tables are
-read once through their mounts, as those of the bare directory lie in the page cache, too.
+read once through their mounts, as those of the plain directory lie in the page cache, too.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ class Database:
             self._pgbench("-i", "-q", "-s", str(self._load.scale))
 
     def warm(self) -> None:
-        """Into the page cache of the mount; what is below it is there already, as the bare directory is."""
+        """Into the page cache of the mount; what is below it is there already, as the plain directory is."""
         warm(*filter(Path.is_file, self._data.rglob("*")))
 
     def _pgbench(self, *options: str) -> str:
@@ -231,7 +231,7 @@ def slow_links(rounds: int, seconds: int) -> Medians:
 
 
 def medians(found: Series) -> Medians:
-    """One figure of each series; of pgbench also the share of the bare directory, turn by turn: both had one moment."""
+    """One figure of each series; of pgbench also the share of the plain directory, turn by turn: they ran together."""
     figures = {case: {name: statistics.median(values) for name, values in of.items()} for case, of in found.items()}
     for case, of in found.items():
         for name in [name for name in of if name.endswith("tps")]:

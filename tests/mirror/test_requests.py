@@ -127,7 +127,7 @@ def _write(path: Path) -> threading.Thread:
     return thread
 
 
-def test_reads_go_on_while_changes_are_held_back() -> None:
+def test_reads_go_on_while_changes_are_frozen() -> None:
     with Pair() as pair:
         pair.join()
         for name in ("before", *"0123"):

@@ -212,7 +212,7 @@ def false_alarm(nodes: TwoNodes, tries: int = 40, *, may_time_out: bool = False)
 
 
 @pytest.mark.parametrize("lines", [ONE_LOOK, NOT_HELD_BACK], ids=["one look", "not held back"])
-def test_without_a_second_look_with_changes_held_back_what_is_written_is_called_different(
+def test_without_a_second_look_with_changes_frozen_what_is_written_is_called_different(
     tmp_path: Path, lines: str
 ) -> None:
     with mutated(tmp_path, lines), TwoNodes("vml") as nodes:
