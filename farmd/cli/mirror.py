@@ -265,6 +265,13 @@ def resync(
     time.sleep(2 * _POLL_S)
     gone, told = 0.0, ""
     while not (data := client.mirror(name).data)["in_sync"]:
+        if data["role"] != "primary":
+            _line(session)
+            cause = f"this node is not primary any more ({data['why']})"
+            raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
+        if data.get("resync_halted"):
+            _line(session)
+            raise Unhealthy(f"resync of {name}", data["trouble"] or "it cannot go on", f"Now {data['why']}")
         if data["trouble"] != told and (told := data["trouble"]):
             _line(session)
             warn([told])

@@ -222,9 +222,10 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
         verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
         assert verdicts == ["1 names could not be compared; of the others, 0 blocks or names differ"]
 
-        one.ctl("resync", "--no-wait")
-        one.wait("failed", lambda status: "Do not remove them" in status["trouble"], 20)
-        one.wait("leaving the other copy alone", lambda status: "is left as it is" in status["why"], 20)
+        error = one.ctl("resync", code=3)["stderr"].partition("resync of m")[2]
+        assert "the first is table" in error
+        assert "Do not remove them" in error
+        assert "promote node 2 with --accept" in error
         two.wait("whole again", lambda status: status["uptodate"], 20)
         one.ctl("stop")
         two.wait("alone", lambda status: not status["peer"]["connected"])

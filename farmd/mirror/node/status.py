@@ -39,9 +39,8 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         async with asyncio.timeout(_COUNTERS_S):
             await agent.primary.stats()
     stats = agent.primary.last_stats
-    in_sync = status.phase is MirrorPhase.SECONDARY or (
-        status.phase is MirrorPhase.PRIMARY and status.peer_sync is PeerSync.SYNCED
-    )
+    is_primary = status.phase is MirrorPhase.PRIMARY
+    in_sync = status.phase is MirrorPhase.SECONDARY or (is_primary and status.peer_sync is PeerSync.SYNCED)
     return {
         **config.identity,
         "role": status.phase.value,
@@ -64,8 +63,9 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "peer": _peer(agent, connected=status.connected),
         "stalls": stats.get("stalls", 0),
         "lag": {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)},
-        "dirty": _dirty(stats, status.record.history) if status.phase is MirrorPhase.PRIMARY and not in_sync else None,
+        "dirty": _dirty(stats, status.record.history) if is_primary and not in_sync else None,
         "resync": _resync(agent),
+        "resync_halted": status.resync_halted,
         "pace": agent.throttle.shown(),
         "last_resync": agent.resync.last,
         "last_promotion_ms": agent.promotion_times.last,
@@ -73,7 +73,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
         "copies": {each.path: str(copy(agent.folder, each)) for each in config.directories},
-        "mounted": _mounted(agent) if status.phase is MirrorPhase.PRIMARY else {},
+        "mounted": _mounted(agent) if is_primary else {},
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }

@@ -33,6 +33,12 @@ def why_no_resync(state: MirrorState) -> str:
     return ""
 
 
+def is_resync_halted(state: MirrorState) -> bool:
+    """Whether this primary runs no resync, and begins none before a person has done what `why_no_resync` says."""
+    is_idle = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE
+    return is_idle and not state.compare_all_next and bool(why_no_resync(state))
+
+
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     """Begin a resync, unless one is under way or the peer's copy should be left as it is."""
     if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and why_no_resync(state)):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import History
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.source import why_no_resync
+from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
@@ -24,6 +24,7 @@ class MirrorStatus:
     connected: bool
     full: bool
     """The copy's disk has no room left."""
+    resync_halted: bool
     peer_history: History
     why: str
     """One sentence: the copies are in sync, or why they are not."""
@@ -39,6 +40,7 @@ def status_of(state: MirrorState) -> MirrorStatus:
         split_brain=state.split_brain,
         connected=state.session is not None,
         full=state.is_full,
+        resync_halted=is_resync_halted(state),
         peer_history=state.peer_hello.history if state.peer_hello else (),
         why=_why(state),
     )
