@@ -238,8 +238,8 @@ class Mirrors(Part):
                 break
             await asyncio.sleep(_LOOK_S)
         if (folder / FILE).exists():
-            for path in config.paths:
-                refuse_if_cover_moved(folder, path)  # If that was the reason, name it here and not only in the journal.
+            for each in config.directories:
+                refuse_if_cover_moved(folder, each)  # If that was the reason, name it here and not only in the journal.
             raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):

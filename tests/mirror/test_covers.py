@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, as_text
-from farmd.mirror.datapath.covers import BACKING, NOTICE, is_covered
+from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, as_text, save
+from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
+from farmd.mirror.datapath.removal import remove
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import unmount
 from tests.mirror.writing import until
@@ -270,17 +271,34 @@ def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: 
                 assert not status["in_sync"]
                 assert f"`umount {over}`" in status["why"]
                 assert f"mounted over {over}," in node.refused("promote")
-                if node is two and above:
+                if node is two:
                     two.ctl("stop")
                     assert f"mounted over {over}," in two.ctl("start", code=1)["stderr"]
+                    assert f"mounted over {over}," in two.refused("remove")
                 assert (place / "new").read_text() == "rows"
             if node is one:
                 one.wait("mended", lambda status: not status["barred"])
                 one.ctl("promote")
-            elif above:
+            else:
                 two.ctl("start")
             (one.wal / f"after{node.number}").write_text("rows")
             equal(nodes, one)
+
+
+def test_a_new_disk_over_the_cover_of_a_lost_one_does_not_hinder_the_removal(tmp_path: Path) -> None:
+    """The server has booted without the directory's disk. To unmount the new one would bring no copy back."""
+    place, folder = tmp_path / "data", tmp_path / "m"
+    place.mkdir()
+    directory = Directory(str(place), own_mount=True)
+    config = MirrorConfig("m", "ab" * 16, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800")
+    save(folder, config)
+    cover(config, folder)
+    try:
+        with _other_disk(place):
+            remove(folder)
+    finally:
+        subprocess.run(["umount", str(place)], check=True)
+    assert not folder.exists()
 
 
 def test_an_image_that_another_disk_has_hidden_serves_again() -> None:

@@ -144,14 +144,17 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
             raise _moved(table, path)
 
 
-def refuse_if_cover_moved(folder: Path, path: Path) -> None:
+def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
     """As `refuse_if_moved`, while the agent does not run. Then only the cover tells where the copy is."""
+    path = Path(directory.path)
     if path.resolve() == path and directoryidentity.is_remembered(folder, path):
         return  # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
     table = MountTable()
-    own = _covers_for(table, path)
-    if not own or any(_is_cover(layer.mount) for layer in table.layers(path)):
+    own, found = _covers_for(table, path), [layer.mount for layer in table.layers(path)]
+    if not own or _hides(found, is_image=directory.image_bytes > 0):
         return
+    if directory.own_mount and found and _is_cover(found[0]):
+        return  # The disk was missing when the cover was made, so no copy lies below. `directoryidentity` judges it.
     if table.spot(path) not in map(table.spot_below, own):
         raise _moved(table, path)
 

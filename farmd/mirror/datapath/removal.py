@@ -33,8 +33,8 @@ def remove(folder: Path) -> None:
     """Unmount everything of the mirror, then delete `folder`. Raises FarmError, and the mirror is still there."""
     config = load(folder)
     with scoped(lock(folder / "lock")):
-        for path in config.paths:
-            refuse_if_cover_moved(folder, path)  # It would stay on the files, and nothing would remove it later.
+        for each in config.directories:
+            refuse_if_cover_moved(folder, each)  # It would stay on the files, and nothing would remove it later.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)

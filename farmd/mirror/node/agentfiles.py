@@ -30,8 +30,8 @@ class AgentFiles:
         if self.image is not None:
             self.image.drop()
         directories.clear(config, folder)
-        for path in config.paths:
-            covers.refuse_if_cover_moved(folder, path)
+        for each in config.directories:
+            covers.refuse_if_cover_moved(folder, each)
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         if holds_copy and not all(map(covers.is_covered, config.paths)):
