@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import time
+from pathlib import Path
 
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
@@ -42,6 +45,20 @@ def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:
         two.wait_for_farmd()
         two.wait_in_sync()
         equal(nodes)
+
+
+def test_who_stops_a_mirror_past_farmd_is_told_why_it_comes_back() -> None:
+    with TwoNodes("mst") as nodes:
+        two = nodes.two
+        two.supervised = True
+        two.ctl("start")
+        begin(nodes)
+        first = two.pids()[0]
+        os.kill(first, signal.SIGTERM)  # as `systemctl stop` does
+        two.wait("back", lambda status: status["in_sync"] and not Path(f"/proc/{first}").exists())
+        told = [event["text"] for event in two.api().events().data["events"] if event["type"] == "mirror.signalled"]
+        assert ["`farmctl module stop m`" in text for text in told] == [True]
+        assert "`farmctl mirror stop m`" in two.log(100_000)
 
 
 def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_problem() -> None:

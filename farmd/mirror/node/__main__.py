@@ -17,11 +17,12 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.line import LineServer
-from farmd.config.mirrorfile import SOCKET, load
+from farmd.config.mirrorfile import SOCKET, WANTED, load
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
+from farmd.mirror.protocol.commands import News, Tell
 from farmd.mirror.protocol.orders import Stop
 
 
@@ -34,7 +35,7 @@ async def _run(folder: Path) -> None:
     stopping: list[asyncio.Task[None]] = []
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(
-            number, lambda: stopping.append(asyncio.create_task(agent.order(Stop(), ORDER_S)))
+            number, lambda: stopping.append(asyncio.create_task(_stop_by_signal(agent)))
         )
     server = LineServer(folder / SOCKET, AgentCalls(agent).answer)
     await server.start()
@@ -44,6 +45,19 @@ async def _run(folder: Path) -> None:
     watch.cancel()
     await server.close()
     await running
+
+
+async def _stop_by_signal(agent: Agent) -> None:
+    """Who runs `systemctl stop` sees the agent come back, and reads why in the unit's journal and in farmd's events."""
+    if os.path.exists(agent.folder / WANTED):  # noqa: ASYNC240 - the agent ends
+        name = agent.config.name
+        text = (
+            "a signal stops this agent, as from `systemctl stop` or a shutdown. If farmd runs, it starts the agent "
+            f"again. To stop a module's application here, run `farmctl module stop {name}`; to stop a mirror without a "
+            f"module, `farmctl mirror stop {name}`"
+        )
+        agent.publish_news(Tell(News.SIGNALLED, text, {}))
+    await agent.order(Stop(), ORDER_S)
 
 
 def main() -> int:

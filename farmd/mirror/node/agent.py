@@ -94,7 +94,7 @@ class Agent:
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
-        self.snapshot.on_lost = lambda why: self._publish_news(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
+        self.snapshot.on_lost = lambda why: self.publish_news(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
         self._children = children = SpareChild(root, files.lock, files.records)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
@@ -117,7 +117,7 @@ class Agent:
         self._children.prepare()
         self.peer.listen()
         self._tasks.start(self.throttle.run())
-        self._tasks.start(self.primary.watch(self._publish_news))
+        self._tasks.start(self.primary.watch(self.publish_news))
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -214,7 +214,7 @@ class Agent:
             case do.ClearActivityLog():
                 self.journal.clear()
             case do.Tell():
-                self._publish_news(command)
+                self.publish_news(command)
             case do.OrderDone():
                 self._answer_order(command.order, self._mount_error)
             case do.OrderRefused():
@@ -380,7 +380,8 @@ class Agent:
         else:
             answer.set_result(None)
 
-    def _publish_news(self, news: do.Tell) -> None:
+    def publish_news(self, news: do.Tell) -> None:
+        """Write an event into the log, and give it to farmd."""
         data = {name: str(value) for name, value in news.data.items()}
         event = {"at": utc_text(), "type": news.news.value, "text": news.text, "data": data}
         self.events.append(event)

@@ -178,6 +178,7 @@ class News(StrEnum):
     PEER_REFUSED = "mirror.peer-refused"
     VERIFIED = "mirror.verified"
     STOPPED = "mirror.stopped"
+    SIGNALLED = "mirror.signalled"
     MOUNTED_AGAIN = "mirror.mounted-again"
     DISK_FAILED = "mirror.disk-failed"
     DISK_FULL = "mirror.disk-full"
