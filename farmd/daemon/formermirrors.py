@@ -72,6 +72,9 @@ class FormerMirrors:
             raise TimedOut(f"mirror {name}", "it does not answer", "It is asked again")
         history = status.get("history", [])
         if history and history[-1]["node"] != status["node"]:
+            # Else: 1. the mirror is stopped, and tells no history any more; 2. farmd is reloaded, asks again, and
+            # starts the application on both servers.
+            memory.forget(self._folder / name)
             return []
         with suppress(FarmError):
             return list(load_any(modulestore.earlier(self._farm_toml, name)).services)
@@ -94,8 +97,11 @@ class FormerMirrors:
             if not await self._mirrors.drop(name):
                 units = []  # The directory holds only the image. An application might begin with empty data there.
             memory.forget(self._folder / name)
-        finally:
+        except FarmError:  # Not when farmd ends: the files may be on their way, and the next farmd waits for them.
             for unit in units:
                 await systemd.start(unit)
+            raise
+        for unit in units:
+            await systemd.start(unit)
         if units:
             self._tell(name, "module.let_go", f"is no module any more: {', '.join(units)} runs as before")

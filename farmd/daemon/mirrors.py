@@ -224,14 +224,15 @@ class Mirrors(Part):
     async def _remove(self, name: str) -> Mapping[str, Any]:
         """Its folder goes, and its covers; the files in its directories stay."""
         folder, config = (self._folder / name).resolve(), self._config(name)
-        os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while it runs
         unit = f"farm-mirror-removal@{name}.service"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),))
-        try:
-            await self._launcher.start(program)
-        except FarmError:
-            if await self._launcher.last_words(program) is not None:  # Else it only takes longer than `start` waits.
-                raise
+        if not await self._launcher.runs(program):  # Else an earlier order began it, perhaps before farmd's reload.
+            os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
+            try:
+                await self._launcher.start(program)
+            except FarmError:
+                if not await self._launcher.runs(program):  # Else it only takes longer than `start` waits.
+                    raise
         # An image gives its files back. That takes as long as they need.
         for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
             if (said := await self._launcher.last_words(program)) is not None:

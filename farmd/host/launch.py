@@ -44,6 +44,9 @@ class Launcher(Protocol):
     async def start(self, program: LastingProcess) -> None:
         """Start it; it is not ready yet. Raises KernelError."""
 
+    async def runs(self, program: LastingProcess) -> bool:
+        """Whether it runs. Only systemd also knows what an earlier farmd has started."""
+
     async def last_words(self, program: LastingProcess) -> str | None:
         """The last line that the process wrote, or why it ended. None while it runs."""
 
@@ -75,6 +78,10 @@ class PlainProcesses:
         except OSError as error:
             cause = f"it cannot be started: {reason(error)}"
             raise KernelError(program.unit, cause, "See farmd's log") from error
+
+    async def runs(self, program: LastingProcess) -> bool:
+        """Whether the process that `start` began has not ended."""
+        return (process := self._running.get(program.unit)) is not None and process.poll() is None
 
     async def last_words(self, program: LastingProcess) -> str | None:
         """The last line of its log."""
@@ -125,6 +132,11 @@ class SystemdUnits:
     async def start(self, program: LastingProcess) -> None:
         """Do what `systemctl start` does."""
         await systemd.start(program.unit, _START_S)
+
+    async def runs(self, program: LastingProcess) -> bool:
+        """A unit of the type `oneshot` is `activating` until it ends."""
+        state = await systemd.show(program.unit)
+        return state.runs or state.active == "activating"
 
     async def last_words(self, program: LastingProcess) -> str | None:
         """The last line in its journal."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -15,6 +15,14 @@ from farmd.daemon import formermirrors
 from farmd.modules import memory
 
 RAN = memory.ModuleMemory(wanted=True)
+
+
+def _module_was_removed(tmp_path: Path, before: memory.ModuleMemory) -> None:
+    earlier = tmp_path / "modules" / ".earlier" / "db" / "1"
+    earlier.mkdir(parents=True)
+    pair = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
+    earlier.joinpath("module.toml").write_text(f'{pair}services = ["postgresql"]\n')
+    memory.save(tmp_path / "state" / "db", before)
 
 
 @pytest.mark.parametrize(
@@ -39,11 +47,7 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
         formermirrors, "systemd", MagicMock(**{one: note(one) for one in ("stop", "start", "end_override")})
     )
     monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
-    earlier = tmp_path / "modules" / ".earlier" / "db" / "1"
-    earlier.mkdir(parents=True)
-    pair = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
-    earlier.joinpath("module.toml").write_text(f'{pair}services = ["postgresql"]\n')
-    memory.save(tmp_path / "state" / "db", before)
+    _module_was_removed(tmp_path, before)
     kept = ["db"]
     mirrors = AsyncMock(kept=lambda _: kept)
     mirrors.look.return_value = {"role": "primary", "node": 1, "history": history}
@@ -78,3 +82,29 @@ def test_an_application_is_not_started_while_its_files_are_in_an_image(
     former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
     asyncio.run(former._drop("db", ["redis"]))
     assert units.start.called == has_files
+
+
+@pytest.mark.parametrize("was_primary", [True, False])
+def test_after_a_reload_during_the_removal_the_application_starts_where_it_ran(
+    was_primary: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(formermirrors, "systemd", units := AsyncMock())
+    monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
+    _module_was_removed(tmp_path, RAN)
+    kept = ["db"]
+    mirrors = AsyncMock(kept=lambda _: kept)
+
+    def run_farmd() -> None:
+        former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock())
+        asyncio.run(former.drop())
+
+    mirrors.look.return_value = {"role": "waiting", "node": 1, "history": [{"node": 1 if was_primary else 2}]}
+    mirrors.drop.side_effect = asyncio.CancelledError
+    with pytest.raises(asyncio.CancelledError):
+        run_farmd()
+    assert not units.start.called
+
+    mirrors.look.return_value = {"role": "stopped", "node": 1}
+    mirrors.drop.side_effect = lambda _: bool(kept.pop())
+    run_farmd()
+    assert units.start.called == was_primary

@@ -14,6 +14,8 @@ from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors import Mirrors
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import covers, kernelmounts, removal
+from tests.mirror.nodes import mutated
+from tests.mirror.writing import until
 
 LINE = "36 1 0:30 / {} rw - ext4 /dev/vda rw\n"
 
@@ -61,6 +63,28 @@ def test_a_new_mirror_reads_nothing_that_an_interrupted_removal_left(folder: Pat
     (folder / FILE).unlink()  # here the power failed
     asyncio.run(Mirrors(folder.parent, StartsNothing(), lambda *_: None).have(config))
     assert [path.name for path in folder.iterdir()] == [FILE]
+
+
+_SLOW = """
+import pathlib, time
+from farmd.mirror.datapath import covers
+covers.uncover = lambda _, folder: (pathlib.Path(folder, "begun").touch(), time.sleep(2))
+"""
+"""As when a large image gives its files back."""
+
+
+def test_the_next_farmd_waits_for_a_removal_that_is_under_way(folder: Path, tmp_path: Path) -> None:
+    async def story() -> bool:
+        launcher = PlainProcesses()  # The same for both, as systemd is.
+        before, after = (Mirrors(folder.parent, launcher, lambda *_: None) for _ in range(2))
+        first = asyncio.create_task(before.drop("m"))
+        await asyncio.to_thread(until, "it has begun", (folder / "begun").exists)
+        first.cancel()
+        return await after.drop("m")
+
+    with mutated(tmp_path, _SLOW):
+        assert asyncio.run(story())
+    assert not folder.exists()
 
 
 def test_mounts_are_found_at_a_folder_and_below_it_only(monkeypatch: pytest.MonkeyPatch) -> None:
