@@ -48,6 +48,7 @@ from farmd.model.nodes import Role
 from farmd.model.resources import ResourceState
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue, memory
+from farmd.modules.application import end_old_settings
 from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.outside import DaemonCalls, TellWhy
 from farmd.modules.warming import keep_warm
@@ -176,6 +177,8 @@ class ModuleHost(Part):
         for folder in self._folder.glob("*/"):
             if folder.name not in self._keepers:
                 memory.forget(folder, is_left=folder.name in former)
+        known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # Those do it themselves.
+        await end_old_settings(self._config.path, known, [keeper.config for keeper in self._keepers.values()])
         for will in self._wills.glob("*"):
             if will.name not in self._keepers:
                 will.unlink(missing_ok=True)

@@ -7,9 +7,12 @@ import asyncio
 import shlex
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
+from farmd.config import modulestore
 from farmd.config.module import ModuleConfig, ModuleMode
+from farmd.config.modulefolder import load_any
 from farmd.host import datafolders, systemd
 from farmd.modules.machine import RUNNING, ScriptCall, Transition
 from farmd.modules.scripts import ScriptRunner
@@ -148,6 +151,20 @@ class ApplicationRunner:
             return _words(error)
         except OSError as error:
             return f"{call.name} cannot be run: {reason(error)}"
+
+
+async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
+    """Take back what `prepare` did for the last earlier version of the modules `names`, unless `modules` need it."""
+    needed = {unit for one in modules for unit in _with_settings(one)}
+    for name in names:
+        with suppress(FarmError):  # It has no earlier version.
+            for unit in _with_settings(load_any(modulestore.earlier(farm_toml, name))) - needed:
+                await systemd.end_override(unit)
+
+
+def _with_settings(config: ModuleConfig) -> set[str]:
+    units = config.units if config.mode is ModuleMode.MIRROR else config.unit_settings
+    return {unit.removesuffix(".service") for unit in units}
 
 
 def _words(error: FarmError) -> str:

@@ -115,6 +115,28 @@ def test_a_check_that_is_a_script_may_do_what_root_may(lab: Lab) -> None:
     Farm(lab).wait("the check is good", lambda: "secret" in said(lab, "module", "show", "looked"))
 
 
+def test_a_unit_has_its_own_settings_again_when_its_module_no_longer_gives_it_any(lab: Lab) -> None:
+    server = lab.server("node1")
+    server.path("/srv/nice").mkdir()
+
+    def add(*units: str) -> None:
+        text = "".join(f'[settings.{unit}]\nNice = "5"\n' for unit in units)
+        server.path("/srv/nice/module.toml").write_text(f'services = ["one", "two"]\n{text}')
+        said(lab, "module", "add", "/srv/nice")
+
+    def nice() -> list[str]:
+        return server.run(["systemctl", "show", "--value", "--property=Nice", "one", "two"]).stdout.split()
+
+    for unit in ("one", "two"):
+        server.path(f"/etc/systemd/system/{unit}.service").write_text("[Service]\nExecStart=/bin/sleep infinity\n")
+    add("one", "two")
+    Farm(lab).wait("both have the module's settings", lambda: nice() == ["5", "5"])
+    add("two")
+    Farm(lab).wait("one has its own settings", lambda: nice() == ["0", "5"])
+    said(lab, "module", "remove", "nice")
+    Farm(lab).wait("both have their own settings", lambda: nice() == ["0", "0"])
+
+
 def test_modules_are_there_again_after_a_reboot(lab: Lab) -> None:
     lab.server("node1").reboot()
     Farm(lab).wait_serving(["node1"], seconds=120)
