@@ -39,6 +39,7 @@ from tests.servers.database import get_power, in_order, lose_power, must, other
 
 _FILLED = "/var/lib/filled"
 _DAEMONS = ("farmd", "farm-engine", "farm-mirror@db")
+_DATABASE = "postgresql@15-main"
 _ROUND = 10
 """After so many turns every commit is looked up."""
 
@@ -255,6 +256,61 @@ def _stopped(lab: Lab, node: str) -> None:
     must(lab, node, "farmctl", "module", "start", "db")
 
 
+def _directories(lab: Lab, node: str) -> list[str]:
+    return list(json.loads(must(lab, node, "farmctl", "--json", "mirror", "status", "db"))["data"]["copies"])
+
+
+def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> None:
+    def is_told() -> bool:
+        return any(words in one["text"] for one in Farm(lab).events(node, after=-300) if event_ns(one) >= since_ns)
+
+    Farm(lab).wait(f"{node} says: {words}", is_told, seconds=60)
+
+
+def _use_other_copy(lab: Lab, node: str) -> None:
+    """Only a database that runs on the secondary's copy shows what that copy lacks."""
+    in_order(lab, node)
+    _swap(lab, node)
+
+
+def _unmounted(lab: Lab, node: str) -> None:
+    """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's covers."""
+    for each, words in ((node, "is mounted again"), (other(node), "was uncovered")):
+        at_ns = time.time_ns()
+        must(
+            lab,
+            each,
+            "sh",
+            "-c",
+            'for each; do umount "$each" || umount -l "$each"; done',
+            "sh",
+            *_directories(lab, each),
+        )
+        _wait_told(lab, each, at_ns, words)
+    _use_other_copy(lab, node)
+
+
+def _early(lab: Lab, node: str) -> None:
+    """The database is started on the secondary: by hand, at boot, and by hand after an `umount` of the covers."""
+    there = other(node)
+    assert lab.server(there).run(["systemctl", "start", _DATABASE]).returncode != 0
+    must(lab, there, "systemctl", "enable", _DATABASE)
+    lab.server(there).reboot()
+    in_order(lab, node)
+    assert lab.server(there).run(["systemctl", "is-active", _DATABASE]).returncode != 0
+    must(lab, there, "systemctl", "disable", _DATABASE)
+    # The mirror would cover them again within a second, and so win the race at times.
+    insist = f"""
+        systemctl kill --kill-whom=main --signal=STOP farm-mirror@db
+        umount "$@" && systemctl start --no-block {_DATABASE} && sleep 1
+        systemctl kill --kill-whom=main --signal=CONT farm-mirror@db
+    """
+    at_ns = time.time_ns()
+    must(lab, there, "sh", "-c", insist, "sh", *_directories(lab, there))
+    _wait_told(lab, there, at_ns, "was uncovered")
+    _use_other_copy(lab, node)
+
+
 def _swap(lab: Lab, node: str) -> None:
     """It is handed over in the planned way."""
     must(lab, node, "farmctl", "module", "swap", "db")
@@ -300,13 +356,15 @@ HARMS: dict[str, Callable[[Lab, str], int | None]] = {
     "farmd": _farmd,
     "headless": _headless,
     "stopped": _stopped,
+    "unmounted": _unmounted,
+    "early": _early,
     "swap": _swap,
     "drill": _drill,
     "trial": _trial,
 }
 """By name. A harm may return from when on the pause counts (CLOCK_MONOTONIC, nanoseconds)."""
 _MOVES = {"power", "waiting", "cable", "deaf", "mute", "vote", "full-here", "disk", "frozen", "frozen-reads"}
-_MOVES |= {"headless", "stopped", "swap"}
+_MOVES |= {"headless", "stopped", "unmounted", "early", "swap"}
 """After these the other node is primary."""
 _FAILOVERS = ("power", "power", "cable", "deaf", "mute", "frozen")
 """Those of them that take seconds, so that a thousand take one or two hours. Power cuts are chosen most often."""
