@@ -348,6 +348,9 @@ class MirrorModule:
             if not self._keeper.machine.runs:  # Else it must end first: its files are gone, and restarts do not help.
                 await self._start_mirror()
             return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
+        if status.get("barred") and not (self._keeper.machine.runs or self._keeper.is_paused):
+            with suppress(FarmError):  # Somebody may have unmounted the covers, and started the application below.
+                await self._keeper.clear()
         seen = self._copy_of(status)
         is_new = status.get("generation", BLANK) == BLANK
         if not is_new:
