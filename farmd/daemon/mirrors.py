@@ -231,7 +231,8 @@ class Mirrors(Part):
             try:
                 await self._launcher.start(program)
             except FarmError:
-                if not await self._launcher.runs(program):  # Else it only takes longer than `start` waits.
+                # It may only take longer than `start` waits, or have removed the mirror and kept its image.
+                if not await self._launcher.runs(program) and (folder / FILE).exists():
                     raise
         # An image gives its files back. That takes as long as they need.
         for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):

@@ -29,9 +29,12 @@ KEEPS_IMAGE = "keeps its image"
 """farmd looks for these words in the last line of this process."""
 
 
-def remove(folder: Path) -> None:
-    """Unmount everything of the mirror, then delete `folder`. Raises FarmError, and the mirror is still there."""
-    config = load(folder)
+def remove(folder: Path) -> bool:
+    """Unmount everything of the mirror, then delete `folder`. Returns False if its files are still in an image.
+
+    Raises FarmError, and the mirror is still there.
+    """
+    config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
         for each in config.directories:
             refuse_if_cover_moved(folder, each)  # It would stay on the files, and nothing would remove it later.
@@ -39,18 +42,21 @@ def remove(folder: Path) -> None:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
-            _give_back(config, folder)
+            has_files = _give_back(config, folder)
         uncover(config, folder)
         delete(folder)
+    return has_files
 
 
-def _give_back(config: MirrorConfig, folder: Path) -> None:
+def _give_back(config: MirrorConfig, folder: Path) -> bool:
     """Unpack the image below its cover. If that fails the image stays: a damaged copy must be removable, too."""
     try:
         open_copies(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
     except (FarmError, OSError) as error:
         sys.stderr.write(f"{config.directory} {KEEPS_IMAGE}: {error}\n")
+        return False
+    return True
 
 
 def delete(folder: Path) -> None:
@@ -68,13 +74,15 @@ def delete(folder: Path) -> None:
 
 
 def main() -> int:
-    """Return the exit status: 1 after an error, with its reason on standard error."""
+    """Return the exit status: 1 after an error, with its reason on standard error.
+
+    An image that stays is an error, too: systemd forgets a run that ends well, and farmd would not find its last line.
+    """
     try:
-        remove(Path(sys.argv[1]).resolve())
+        return 0 if remove(Path(sys.argv[1]).resolve()) else 1
     except (FarmError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         return 1
-    return 0
 
 
 if __name__ == "__main__":
