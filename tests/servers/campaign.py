@@ -302,12 +302,12 @@ def _early(lab: Lab, node: str) -> None:
     # The mirror would cover them again within a second, and so win the race at times.
     insist = f"""
         systemctl kill --kill-whom=main --signal=STOP farm-mirror@db
-        umount "$@" && systemctl start --no-block {_DATABASE} && sleep 1
-        systemctl kill --kill-whom=main --signal=CONT farm-mirror@db
+        umount "$@" && systemctl start {_DATABASE} || exit
+        systemctl kill --kill-whom=main --signal=CONT farm-mirror@db || echo farmd has ended it meanwhile
     """
     at_ns = time.time_ns()
     must(lab, there, "sh", "-c", insist, "sh", *_directories(lab, there))
-    _wait_told(lab, there, at_ns, "was uncovered")
+    _wait_told(lab, there, at_ns, f"had to stop {_DATABASE}")
     _use_other_copy(lab, node)
 
 
