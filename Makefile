@@ -6,7 +6,10 @@ PYTHON ?= /usr/bin/python3
 BIN := .venv/bin
 C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*.[ch] tests/*/*.[ch] tests/native/shim/*/*.h)
 
-AGAIN := $(BIN)/pytest --last-failed --last-failed-no-failures none
+# $(call pytest,OPTIONS OF THE FIRST RUN,PATHS). Real farms miss their time on a machine that is busy: what failed is run
+# again, alone, at most twice, and counts if it fails each time. A broken promise (tests/promises.py) counts at once.
+again = { status=$$?; [ $$status = 1 ] || exit $$status; $(BIN)/pytest --last-failed --last-failed-no-failures none $(1); }
+pytest = $(BIN)/pytest $(1) $(2) || $(call again,$(2)) || $(call again,$(2))
 MIRROR := tests/sim/mirror tests/checksum tests/mirror
 
 .PHONY: demo test check setup clean help fuzz kernels mirror servers deb lock console diagrams
@@ -28,11 +31,10 @@ help:
 demo: setup
 	@$(BIN)/farmctl demo
 
-# Every file stays in one worker, so that its tests may share a farm. Real farms miss their time on a machine that is busy:
-# what failed is run again, alone, at most twice, and counts if it fails each time.
+# Every file stays in one worker, so that its tests may share a farm.
 test: check
 	@$(BIN)/python -m farmd.lab.serverdisk
-	@$(BIN)/pytest -n 3 --dist loadfile --no-loadscope-reorder || $(AGAIN) || $(AGAIN)
+	@$(call pytest,-n 3 --dist loadfile --no-loadscope-reorder)
 
 fuzz: setup
 	@$(BIN)/python -m tests.native.mutants
@@ -45,7 +47,7 @@ kernels: setup
 mirror: export FARMD_CHECKSUM_LONG = 1
 mirror: setup
 	@PYTHON="$(PYTHON)" .ci/setup databases
-	@$(BIN)/pytest $(MIRROR) || $(AGAIN) $(MIRROR) || $(AGAIN) $(MIRROR)
+	@$(call pytest,,$(MIRROR))
 
 console: setup
 	@$(BIN)/pytest tests/browser

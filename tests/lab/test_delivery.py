@@ -21,6 +21,7 @@ from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.test_faults import NODES, come_back, part_pid, survive
 from tests.lab.traffic import PATIENCE_S, curl, traffic
+from tests.promises import assert_clean
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -84,7 +85,7 @@ def test_the_farm_serves(farm: Farm) -> None:
                     servers.add(explained["owner"])
             assert servers == set(NODES)
             assert {curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION))[1] for _ in range(30)} == set(NODES)
-            assert observer.observation().clean, observer.observation()
+            assert_clean(observer.observation())
     if plan.delivery is Delivery.DIRECTED:
         assert sum(counted(farm, node, "sent-to-owner") for node in NODES) > 0
         for node in NODES:
@@ -205,7 +206,7 @@ def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> N
             make_neighbour(farm, "client1", vip, "node1")
             assert set(served) - {""} == {"node2", "node3"}
             assert set(observer.observation(killed).by_node) <= {"node2", "node3"}
-        assert observer.observation().clean, observer.observation()
+        assert_clean(observer.observation())
 
 
 def test_the_switch_floods_no_unknown_unicast(directed: Farm) -> None:

@@ -15,6 +15,7 @@ import pytest
 from farmd.lab.demo import EXIT_BROKEN, EXIT_KEPT, EXIT_STOPPED, NAME, remains
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
+from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -25,13 +26,13 @@ def test_every_promise_holds() -> None:
     done = subprocess.run([*DEMO, "--json"], capture_output=True, text=True, timeout=240, check=False)
     assert done.returncode in (EXIT_KEPT, EXIT_BROKEN), done.stdout + done.stderr
     report = json.loads(done.stdout)
+    never(report["figures"]["wire"]["doubles"], "SYNs were answered twice")
     broken = {promise["promise"]: promise["seen"] for promise in report["promises"] if not promise["kept"]}
     assert done.returncode == (EXIT_BROKEN if broken else EXIT_KEPT), done.stdout + done.stderr
     assert report["kept"] is not bool(broken)
     # How fast it is says as much about the machine that the tests run on; that it happens is tested.
     slow = {name for name, seen in broken.items() if " takeover within " in name and re.match(r"\d+ ms", seen)}
     assert set(broken) <= slow, done.stdout
-    assert report["figures"]["wire"]["doubles"] == 0
     assert report["figures"]["seconds"] - report["figures"]["setup_seconds"] < 90
     assert remains(Lab(LabPlan(NAME))) == []
 

@@ -15,6 +15,7 @@ from farmd.lab.plan import VIP, VIP6
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.test_delivery import make_neighbour
+from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -56,7 +57,7 @@ def test_who_knocks_during_a_takeover_waits_only_for_it(farm: Farm) -> None:
         assert waited, "a third of all new clients falls into the gap"
         assert [one for one in waited if one.resent > 0 or one.fate is not Fate.ANSWERED] == []
         assert {one.node for one in waited} == {"node1", "node2"}
-        assert not observer.observation().doubles
+        never(observer.observation().examples, "SYNs were answered twice")
     farm.lab.link_up("node3")
     farm.wait_serving(["node1", "node2", "node3"])
 

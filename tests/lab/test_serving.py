@@ -16,6 +16,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6, VIRTU
 from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Address
 from tests.lab.traffic import curl, traffic
+from tests.promises import assert_clean
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -44,7 +45,7 @@ def test_every_client_address_has_one_node(calm_farm: Farm, vip: Address) -> Non
                 assert explained["proof"]["agrees"]
                 servers.add(node)
         assert servers == {"node1", "node2", "node3"}
-        assert observer.observation().clean, observer.observation()
+        assert_clean(observer.observation())
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6], ids=["IPv4", "IPv6"])
@@ -78,7 +79,7 @@ def test_one_node_tells_a_client_the_virtual_mac(calm_farm: Farm, vip: Address, 
                     time.sleep(0.3)
                 assert [one.announced_mac for one in said] == [VIRTUAL_MAC], (address, said)
                 teachers.update(one.source_mac for one in said)
-        assert observer.observation().clean
+        assert_clean(observer.observation())
     nodes = {calm_farm.lab.plan.node_of_mac(mac) for mac in teachers}
     assert nodes <= {"node1", "node2", "node3"}
     assert len(nodes) > 1

@@ -14,6 +14,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.observer import Observer
 from farmd.lab.plan import VIP
 from farmd.lab.probe import Prober
+from tests.promises import assert_clean
 
 PATIENCE_S = 30
 """A generous bound for anything that has to happen at all; benches measure how fast."""
@@ -49,7 +50,7 @@ class Traffic:
     def assert_exclusive(self) -> None:
         seen = self.observer.observation(self.began_ns)
         assert seen.syns > 0
-        assert seen.clean, seen
+        assert_clean(seen)
 
 
 @contextmanager

@@ -42,6 +42,7 @@ from farmd.model.view import first_roll
 from farmd.registers.voterdisk import ROLL
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
+from tests.promises import never
 
 DEADLINE_S = 60.0
 _FARMCTL = [sys.executable, "-m", "farmd.cli"]
@@ -475,5 +476,5 @@ def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:
         primary = next(node for node in nodes.nodes if node.status()["role"] == "primary")
     for node in (primary, nodes.two if primary is nodes.one else nodes.one):
         node.wait_in_sync()
-    assert primary.ctl("verify")["equal"]
-    assert nodes.differences() == []
+    never(not primary.ctl("verify")["equal"], "verify finds that the copies differ")
+    never(nodes.differences(), "the copies differ")

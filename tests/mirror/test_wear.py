@@ -15,6 +15,7 @@ import pytest
 from tests.mirror.nodes import TwoNodes, begin, equal
 from tests.mirror.servers import found
 from tests.mirror.suites import build_fsx, build_pjdfstest, run_pjdfstest, run_regression_tests
+from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(1200)]
 
@@ -25,7 +26,7 @@ STRESSORS = "chmod chown dentry dir dirdeep fallocate fiemap filename flock hdd 
 
 def run(*words: str | Path) -> None:
     done = subprocess.run(words, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+    never(done.returncode, f"{done.stdout[-3000:]}{done.stderr[-3000:]}\n{words[0]} failed")
 
 
 def test_fio_reads_what_it_wrote_while_the_secondary_comes_and_goes(tmp_path: Path) -> None:
@@ -41,7 +42,7 @@ def test_fio_reads_what_it_wrote_while_the_secondary_comes_and_goes(tmp_path: Pa
             nodes.two.ctl("start")
             nodes.one.wait_in_sync()
             said = fio.communicate()[0]
-        assert fio.returncode == 0, said[-3000:]
+        never(fio.returncode, f"{said[-3000:]}\nfio failed")
         equal(nodes)
 
 
