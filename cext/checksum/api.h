@@ -23,7 +23,7 @@ enum checksum_finding {
 	CHECKSUM_TYPE = 3,	// file, directory, symlink, device: not the same kind of thing
 	CHECKSUM_DATA = 4,	// other contents, or another symlink or device
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
-	CHECKSUM_LINKS = 6,	// hard links join other names
+	CHECKSUM_LINKS = 6,	// the file has other hard links on the target than on the source
 	CHECKSUM_CHANGING = 7,	// the source changed while it was read, in every round
 	CHECKSUM_UNREADABLE = 8 // the source cannot be read, or is a mount point
 };
@@ -40,7 +40,7 @@ struct checksum_options {
 	uint32_t reads;		 // enum checksum_reads
 	uint32_t threads;
 	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
-	uint32_t resume;      // skip what an interrupted run, of any pass, has already verified
+	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
 	uint32_t from_disk;   // read contents past the page cache, which may show data that the disk lost
 	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,

@@ -27,7 +27,7 @@ uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a,
 			     htole64(XXH3_64bits_withSeed(a, a_length, key))};
 	uint64_t first = XXH3_64bits(words, sizeof(words));
 
-	// In two pieces, because large data is sent from where it lies and not copied behind the fields.
+	// Fields and data are hashed separately, because large data is sent from its own buffer, without a copy.
 	return b_length ? XXH3_64bits_withSeed(b, b_length, first) : first;
 }
 

@@ -11,7 +11,7 @@
 #include "mapping.h"
 #include "target.h"
 
-// Most bytes of zeros in one request, so that progress is seen and other requests get their turn.
+// One request covers at most so many bytes of zeros, so that progress is seen and other requests get their turn.
 #define ZEROS_MAX (256ull << 20)
 
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
@@ -21,7 +21,7 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	size_t length = strlen(wanted->name) + 1;
 	struct file_job *job;
 
-	if (!mine) { // a comparison, and this side has no such file: all but its holes would be sent
+	if (!mine) { // this run only compares, and the target lacks the file: count all but its holes
 		COUNT(run, bytes_differing,
 		      wanted->meta.size < wanted->bytes_allocated ? wanted->meta.size : wanted->bytes_allocated);
 		return 0;

@@ -76,7 +76,7 @@ struct scan_job *scan_job(const char *folder)
 	return job;
 }
 
-// Without memory the directory is not recorded, and the next run only reads it again.
+// If memory is short, the directory stays out of the memo. That only makes the next run read it again.
 void scan_for_memo(struct target *target, const char *folder)
 {
 	struct scan_job *job = scan_job(folder);

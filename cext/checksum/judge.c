@@ -5,7 +5,7 @@
 #include <unistd.h>
 #include "target.h"
 
-// The links of the directory's part: all names of an inode are in one part.
+// The table of hard links for the part (parts.h) in which this directory lies. No hard link joins two parts.
 struct links *links_of(struct target *target, const struct listing *listing)
 {
 	const struct parts *parts = &target->run.parts;

@@ -95,7 +95,8 @@ static int is_cached(int fd, uint64_t offset, size_t length)
 	return syscall(SYS_cachestat, fd, &range, &pages, 0) == 0 && pages.cached * page >= length;
 }
 
-// Takes a free place in the table; NULL if there is none. Pairs with give_back(): its last user has finished.
+// Takes a free place in the table; NULL if there is none. Pairs with give_back(), so the place's previous user has
+// finished with it.
 static struct mapping *take(void)
 {
 	for (size_t i = 0; i < MAPPINGS_MAX; i++) {
@@ -118,7 +119,8 @@ struct mapping *mapping_open(int fd, uint64_t offset, size_t length)
 
 	if (!mapping)
 		return NULL;
-	// MAP_SHARED, which is refused where the pages may differ from what read() gives (FUSE without a cache).
+	// MAP_SHARED, because the kernel refuses it where a mapping could differ from what read() gives (FUSE without a
+	// cache).
 	void *data = mmap(NULL, length, PROT_READ, MAP_SHARED, fd, (off_t)offset);
 
 	if (data == MAP_FAILED) {

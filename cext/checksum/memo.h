@@ -4,7 +4,7 @@
 // A memo is a list of stamps. A stamp is a keyed 128-bit hash of a path and of everything that the kernel changes
 // when the inode changes: inode number, birth time, ctime, mtime, size, mode, owner, link count, device. If *both*
 // sides have a name's stamp in memos with the same id, the name was equal then and is unchanged since: both copies
-// are equal now. Nothing else counts as proof, least of all mtime alone.
+// are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
 //
 // Why a stamp is proof:
 // - ctime moves with every write, truncate, chmod, chown, link, rename and setxattr, and no call sets it.
@@ -22,9 +22,9 @@
 //   equal.
 // - A reused inode number has another birth time. ext4 with 128-byte inodes has neither birth times nor nanoseconds,
 //   and is not trusted.
-//
-// Three things escape this: a clock that was set back so that a later change has the very nanosecond of an earlier one,
-// writes to the block device below the file system, and rotting disks. A pass that reads all contents finds them.
+// A stamp misses three kinds of change: a change that gets exactly the ctime of an earlier one, because the clock was
+// set back; a write to the block device below the file system; and data that the disk damages. A pass that reads all
+// contents finds them.
 #ifndef CHECKSUM_MEMO_H
 #define CHECKSUM_MEMO_H
 
@@ -40,7 +40,7 @@ struct memo_set { // one memo file
 	struct hashset stamps;
 };
 
-#define ATTEMPTS_MAX 16u // then a new run begins
+#define ATTEMPTS_MAX 16u // after so many attempts a new memo is begun
 
 struct memo {
 	struct run *run;
@@ -72,7 +72,7 @@ void memo_expect(const struct memo *memo, struct digest stamp);
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
 struct digest memo_folder(const struct memo *memo, const char *folder);
-// Whether this entry may be recorded: its stamp must be proof in a later run.
+// Whether this entry may go into the memo. It may not if it could change again and keep its stamp.
 int memo_may(const struct memo *memo, const struct entry *entry);
 // Records `stamps`, one digest after the other.
 void memo_add(struct memo *memo, const struct buffer *stamps);

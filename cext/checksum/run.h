@@ -52,7 +52,7 @@ int run_failed(const struct run *run);
 // Whether the run has failed, or the caller wants it to end.
 int run_stopping(struct run *run);
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name);
-// Wait until the caller's limits allow to send, or to read from the disk, so many bytes.
+// These wait until the caller's rate limits allow `bytes` more to be sent, or to be read from the disk.
 void run_pace_sending(struct run *run, size_t bytes);
 void run_pace_reading(struct run *run, size_t bytes);
 

@@ -73,7 +73,8 @@ static int compare_buffer(struct job *job, uint64_t offset, const unsigned char 
 	run_pace_reading(&job->source->run, length);
 	for (; at < length; at += BLOCK_SIZE) {
 		size_t size = length - at < BLOCK_SIZE ? length - at : BLOCK_SIZE;
-		// If the target has zeros here, other blocks differ. Else only blocks that differ are tested for zeros.
+		// If the target has zeros here, a block differs unless it is all zeros. Otherwise the digests decide,
+		// and only a block that differs is tested for zeros.
 		int zeros = job->wanted->flags & SEGMENT_ZEROS ? all_zero(data + at, size) : 0;
 		int differs = block_differs(job, offset + at, data + at, size, zeros);
 
@@ -158,7 +159,7 @@ static int compare_range(struct job *job, uint64_t offset, uint64_t length, stru
 	return result;
 }
 
-// Compares only this file's data: the target has zeros here, so holes are equal.
+// For a range in which the target has zeros. Skips the holes of the source's file, because those are equal.
 static int compare_data(struct job *job, struct scratch *scratch)
 {
 	uint64_t at = job->wanted->offset, end = at + job->wanted->length;

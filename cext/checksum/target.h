@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// The target: the side that is made equal. It leads the run: compares directories by digest, asks for the lists of
-// those that differ, then for the blocks of files that may differ. One thread takes the source's answers and writes to
-// the tree. Other threads read and hash.
+// The target: the side that is made equal. A *sync* changes its tree; a *comparison* only reports what differs. It
+// leads the run: compares directories by digest, asks for the lists of those that differ, then for the blocks of files
+// that may differ. One thread takes the source's answers and writes to the tree. Other threads read and hash.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -56,7 +56,7 @@ struct listing {
 struct slot {
 	uint32_t number;
 	int busy;
-	int asked; // the request may be on its way. Set by ask() when the slot is filled in; slot_of() reads it first
+	int asked; // an answer may come. ask() sets this after the other fields; slot_of() reads it before them
 	struct listing *listing;
 	struct file_job *job;
 	uint64_t offset, length;
@@ -73,7 +73,7 @@ struct target {
 	struct todo todo, again;
 	unsigned int round;
 	struct hashset made;		   // directories that this run made: they are not reported as different as well
-	struct links links[1 + PARTS_MAX]; // for each part, because inode numbers are a file system's own
+	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
 	struct slot slots[WINDOW];
 	unsigned int busy;
 	uint32_t next_number;
@@ -97,7 +97,7 @@ struct scan_job {
 int todo_add(struct todo *todo, const char *folder);
 void todo_free(struct todo *todo);
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
-// To be called before each change: the first one is noted in `before_path`. 0, or -1 and errno.
+// Call this before each change. The first call empties the file `before_path` (api.h). 0, or -1 and errno.
 int target_changes(struct target *target);
 // Calls apply_meta() for `name` in `folder`, open as `fd`. If `fd` is negative, fails the run with the current errno.
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,

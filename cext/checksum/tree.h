@@ -20,7 +20,8 @@ struct meta {
 	uint32_t mtime_ns;
 };
 
-// What only this side knows. No program can set ctime. btime tells an inode from an earlier one with the same number.
+// Facts of an inode that need not be equal on both sides. No program can set ctime. btime tells an inode from an
+// earlier one with the same number.
 struct local {
 	uint64_t inode;
 	int64_t ctime_s, btime_s;

@@ -65,7 +65,7 @@ struct mirror_config {
 	int workers;
 	int ack;	    // enum mirror_ack
 	int state;	    // enum mirror_state at the start: alone or undecided
-	uint32_t peer_ms;   // silence after which the peer is lost; three times as long for a disk that is slow
+	uint32_t peer_ms;   // the peer is lost after this silence, or if its disk is busy three times as long
 	uint64_t lag_bytes; // while more than this is unacknowledged, every operation waits
 };
 
@@ -108,9 +108,9 @@ int mirror_refuse(struct mirror *fs);
 // round of a resync and the attach after it, until mirror_thaw or mirror_stop.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
-// Files that have names, none of which the data path knows (nameless.c): at most `room` of them. Before the caller
-// attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path must drop the peer
-// at the next change of such a file.
+// Lists at most `room` files that have a name on the disk, but no name that the data path knows (nameless.c). Before
+// the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path must
+// drop the peer at the next change of such a file.
 int mirror_nameless(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
 // Waits until the peer has acknowledged everything.
@@ -120,7 +120,8 @@ void mirror_detach(struct mirror *fs);
 int mirror_event_fd(struct mirror *fs);
 int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room);
 // Starts a checkpoint and syncs this node's disk; MIRROR_EVENT_CHECKPOINT follows when the peer's is synced, too. The
-// thread that confirms events must not call this: it waits for changes that may wait for a confirmation.
+// thread that confirms events must not call this. Else: 1. This call waits for a change that is under way. 2. That
+// change waits for the same thread to confirm its event.
 int mirror_checkpoint(struct mirror *fs);
 void mirror_confirm(struct mirror *fs, uint64_t number);
 // Makes the data path report every zone again. MIRROR_EVENT_ANNOUNCING_AGAIN marks the moment, between two changes,

@@ -44,7 +44,7 @@ static bool excluded_here(const struct job *job, const struct bound_inode *dir, 
 	return exclude_entry(patterns, path) || (moves && exclude_moves(patterns, path));
 }
 
-// Gives `fd`, which it takes over, the fid that the frame names.
+// Remembers the inode of `fd` under the fid (wire.h) that the frame names. Takes `fd` over.
 static int add_inode(struct job *job, int fd, bool data)
 {
 	const char *above = job->on->path ? job->on->path : "";

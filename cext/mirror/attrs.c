@@ -118,8 +118,8 @@ static int set_times(struct setting *setting)
 	return 0;
 }
 
-// chown(-1, -1) arrives as a request that names nothing. It still clears set-user-ID and moves the time of change. The
-// kernel lets every user send it, so it counts only for root and the file's owner.
+// chown(-1, -1) arrives as a request that sets no attribute. It must still clear set-user-ID and update ctime. The
+// kernel lets every user send this request, so the data path carries it out only for root and the file's owner.
 static bool is_chown(struct setting *setting)
 {
 	uint32_t valid = setting->in->valid, caller = setting->worker->in->uid;

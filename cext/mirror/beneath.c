@@ -8,7 +8,7 @@
 
 int mirror_open_below(int root, const char *path, int flags)
 {
-	// A resync from the log leaves deeper trees to the checksum engine, and knows them by this error.
+	// At this error a resync from the log gives up. The checksum engine, which takes longer paths, then compares.
 	if (strlen(path) >= PATH_MAX)
 		return -ENAMETOOLONG;
 	return or_errno(open_below(root, path, flags | O_NOFOLLOW));

@@ -66,14 +66,14 @@ struct inode {
 	bool excluded;
 	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
 	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
-	bool measured, large;	     // whether `large` is known; whether it is too large for its directory's event
-	uint64_t reported_round;     // the report round for which `names_reported` and `reported` are valid
+	bool measured, large;	     // `large` is known; its directory's coarse event does not cover the file
+	uint64_t reported_round;     // `names_reported` and `reported` count only if this is fs->report_round
 };
 
 // A frame that the peer has not acknowledged, or a change that waits until it is decided how to go on without the peer.
 struct pending {
 	struct pending *next;
-	struct op *op; // the operation whose reply waits for this, and of which this is a part; or NULL
+	struct op *op; // the operation whose reply waits for this frame, or NULL. It contains this struct
 	uint64_t seq;
 	uint64_t sent_ns;
 	uint64_t checkpoint; // in a checkpoint's frame: number of the last event that it covers; else 0
@@ -125,7 +125,7 @@ struct mirror {
 	// The mount is ending, and no change may begin any more. change_begin() reads this with changes_lock held.
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
-	atomic_bool synced;  // what was on this node before the mount is on its disk. Set after the sync: sync_here()
+	atomic_bool synced;  // sync_here() has synced all that was written before the mount. Set after that sync
 	atomic_int alive;    // workers that run
 
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
@@ -163,7 +163,7 @@ struct mirror {
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
 	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk
 	struct inode *times;	       // whose modification times must be sent
-	uint64_t report_round;	       // what an inode reported in an earlier round must be reported again
+	uint64_t report_round;	       // rises whenever the data path must report all zones again (dirty.c)
 	struct inode **names;	       // hash table for tree_find
 	struct mirror_stats stats;     // `requests` grows without the lock
 
@@ -252,7 +252,7 @@ int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int
 // The same for an O_PATH descriptor, which it takes over.
 int inode_from_path(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		    struct inode **out);
-// Takes `forgotten` look-ups off. Returns how many the kernel has not forgotten yet.
+// Subtracts `forgotten` from the inode's count of look-ups. Returns the new count.
 uint64_t inode_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten);
 // Frees the inode if neither the kernel nor the data path uses it any more, then its parents likewise. stream_lock
 // held.
@@ -285,8 +285,8 @@ void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that. No lock held.
 void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
-// `name` is about to appear, to go, or to stand for another file. `deep`: it names a directory before or after the
-// change.
+// Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or
+// after the change.
 void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
 void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
 void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);

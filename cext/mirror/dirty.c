@@ -7,7 +7,7 @@
 // named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, or one name. They come in addition while the peer is away, and
-// no change waits for them. If this node did not crash, they say what to send.
+// no change waits for them. If this node did not crash, a resync sends only what the fine events name.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name
@@ -141,7 +141,7 @@ void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t off
 	event_wait(&fs->events, lock_and_report(fs, kind, inode, offset, length));
 }
 
-// An excluded name changes. The peer gets the directory's new time without the name, so that both times are equal.
+// An excluded name changes, and with it the time of its directory. Reports that time, so that a resync sends it.
 static void report_directory_times(struct mirror *fs, struct inode *dir)
 {
 	HOLD_LOCK(&fs->stream_lock);

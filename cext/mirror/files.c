@@ -106,7 +106,8 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 {
 	AUTO_FREE char *data = bulk_room(size ? size : 1);
 	ssize_t got = data ? read_fully(fd, data, size, offset) : -1;
-	// If the disk cannot read the range either, the peer has the only contents. It must stay, to take over.
+	// If the disk cannot read the range either, only the peer has these contents. Do not drop the peer then: it
+	// must stay in sync, so that it can take over.
 	bool is_known = got >= 0 || (data && event_after_io(fs, -errno) == -EIO);
 	struct stat st;
 	struct change change = {.frame = {.op = WIRE_TRUNCATE}, .inode = inode};

@@ -31,9 +31,10 @@ static inline int handle_part(const struct mirror_handle *handle)
 {
 	return (int)(handle->type >> PART_SHIFT);
 }
-// For a file's data. `path`: an O_PATH descriptor of it or -1; without that a file that has no name cannot be opened.
+// Opens a file to read or write it. `path`: an O_PATH descriptor of the file, or -1. A file that has lost its last name
+// can be opened only with `path`.
 int handle_open_data(const struct parts *parts, const struct mirror_handle *handle, int path, int flags);
-// As inode_lookup with O_PATH, but from the root of several directories it may also enter each of them.
+// As inode_lookup with O_PATH. But if `dir` is the root of several directories, `name` may be a part (parts.h).
 int inode_enter(const struct parts *parts, int part, int dir, const char *name);
 
 int inode_stat(int fd, struct stat *st);

@@ -7,12 +7,12 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// Inodes that are kept open. Any other is opened by its handle for each operation (about 1.5 us).
+// At most so many inodes are kept open. Any other is opened by its handle for each operation (about 1.5 us).
 #define OPEN_PATHS 32768
 
 // A file stays open after this many reads and writes. Before that it is closed after each of them, because file systems
-// do useful work at that moment: ext4 writes out new contents that replace emptied ones, and XFS gives back the room
-// that it reserved.
+// do useful work when a file is closed: ext4 writes out a file that was truncated and written again, and XFS frees the
+// space that it reserved.
 #define OFTEN 8
 
 static uint64_t slot_of(uint64_t ino)
@@ -203,7 +203,7 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes)
 	if (fd < 0 || !keep)
 		return fd;
 	if (!adopt(fs, inode, fd)) {
-		// The number stays, so threads that are just using the old descriptor do not notice.
+		// dup3() keeps the descriptor's number, so other threads that use it right now can go on.
 		if (dup3(fd, inode->path_fd, O_CLOEXEC) < 0)
 			return fd;
 		close(fd);

@@ -10,7 +10,7 @@
 // Bytes of one read: two frames of a large write. They are still in the CPU's cache when they are written, and no part
 // of a third frame has to be moved.
 #define PIECE	   (2 * (WIRE_CHUNK + sizeof(struct frame)))
-#define ACK_EVERY  (1 << 20) // bytes that are applied before an ack for which nobody waits
+#define ACK_EVERY  (1 << 20) // after so many applied bytes an ack is sent, even if no program waits
 #define FRAME_COST 4096	     // added to each frame's size for ACK_EVERY: small frames take time, too
 
 int receiver_fail(struct receiver *receiver, int code, const char *why)

@@ -2,8 +2,9 @@
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
 // primary's changes wait meanwhile; send_alive() tells the primary that this process lives.
 //
-// An image is too large to be read in that moment. So the receiver also notes which zones it has written. The note
-// does not name the file: a zone too many only costs the trial a little time.
+// An image is too large to be read in that moment. So the receiver also notes which zones it has written. These zones
+// have 64 KiB, and are not those of the activity log. The note does not say in which file a zone lies. So the trial may
+// copy a zone of the image that has not changed, which only costs a little time.
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>

@@ -9,8 +9,8 @@
 #include <time.h>
 #include "datapath.h"
 
-#define PATIENCE 3	// the peer's disk may take this many times `peer_ms` for one thing
-#define BATCH_NS 500000 // how long a frame for which nobody waits may wait for others
+#define PATIENCE 3	// the peer's disk may take this many times `peer_ms` for one operation
+#define BATCH_NS 500000 // a frame for which no program waits is held so long, to be sent with later ones
 
 struct pending *peer_take_pending(struct mirror *fs)
 {
@@ -221,7 +221,7 @@ static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint6
 	return now > since ? now - since : 0;
 }
 
-// How long (ns) the peer's disk has been busy with the oldest thing that it must do.
+// How long (ns) the peer's disk has been busy with its oldest unfinished operation.
 static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 {
 	uint64_t longest = silent_ns(fs->first, fs->moved_ns, now);

@@ -86,8 +86,9 @@ int send_ack(struct receiver *receiver, int kind, uint64_t seq, int op, int code
 void note_acked(struct receiver *receiver, uint64_t seq);
 
 // syncs.c
-// To be called when the disk has failed, before the primary is told. Notes durably that the next resync must compare
-// this copy with what is on the disk: the kernel reports a failed write once, then shows the lost data from its cache.
+// Call this when the disk has failed, before the primary is told. It notes durably that the next resync must read this
+// copy from the disk, past the page cache. The kernel reports a failed write only once, and then shows the lost data
+// from that cache.
 void distrust_copy(const struct receiver *receiver);
 // Queues an fsync that came in the stream. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);

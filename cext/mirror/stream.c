@@ -9,7 +9,7 @@
 #include <string.h>
 #include "datapath.h"
 
-// While more frames than this are unacknowledged, every change waits. So an fsync never queues behind many more.
+// While more frames than this are unacknowledged, every change waits. So an fsync has few frames before it.
 #define LAG_FRAMES  4096
 #define BATCH_BYTES 32768 // queued frames are sent at once when they exceed this size
 

@@ -30,7 +30,7 @@ static void unlist(struct inode *inode)
 	atomic_store(&inode->times_dirty, false);
 }
 
-// Takes over the reference that the list had.
+// Sends the time of an inode that was taken out of the list, and drops the list's reference to the inode.
 static void send_unlisted(struct mirror *fs, struct inode *inode)
 {
 	int fd = inode_get(fs, inode);

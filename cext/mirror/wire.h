@@ -83,7 +83,7 @@ enum ack_kind {
 	ACK_ALIVE	 // nothing new, but the secondary lives: its disk is slow, or full if there is a `code`
 };
 
-// Times are nanoseconds since 1901-12-13, the earliest time that file systems know. 64 bits reach to 2486, the latest.
+// Times are nanoseconds since 1901-12-13, the earliest time that file systems know. 64 bits reach to the year 2486.
 #define FIRST_S (-(1ll << 31))
 
 static inline uint64_t wire_time(const struct timespec *time)

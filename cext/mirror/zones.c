@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Remembers which zones of a file were reported already. A hash table holds words of 64 zones, so a byte far out in a
-// file costs no more memory than one at its beginning.
+// Remembers which zones of a file were reported already. A hash table holds words of 64 zones, so a zone far from the
+// start of a file costs no more memory than the first zone.
 #include <stdlib.h>
 #include <string.h>
 #include "zones.h"

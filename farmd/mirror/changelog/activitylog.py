@@ -25,7 +25,7 @@ from farmd.mirror.changelog.zones import Bitmap, EverythingMark, LastSeen, Line,
 from farmd.model.transitions import ANY, Transitions
 
 _ONE_BIT = frozenset({ZoneKind.INODE, ZoneKind.WHOLE, ZoneKind.NAME})
-"""A coarse event of these kinds says exactly what changes, as a fine one does."""
+"""For zones of these kinds, a fine event would say no more than the coarse event does."""
 
 
 class ZoneState(StrEnum):
@@ -34,11 +34,11 @@ class ZoneState(StrEnum):
     CLEAN = "clean"
     """The log does not name it."""
     HOT = "hot"
-    """It may change without a further line in the journal."""
+    """The journal has a coarse mark for the zone, so changes in it need not wait for the journal."""
     DIRTY = "dirty"
     """It is not hot, and the log names blocks of it that the next round of a resync takes."""
     TAKEN = "taken"
-    """A resync has taken all that the log names of it. Both disks do not have that yet."""
+    """A resync is sending all marked blocks of the zone. They are not yet durable on both disks."""
     UNKNOWN = "unknown"
     """The log says "everything"."""
 
@@ -58,12 +58,12 @@ ZONE_TRANSITIONS: Transitions = {
     (ZoneState.UNKNOWN, ZoneState.CLEAN): "checkpoint after the comparison",
     (ZoneState.UNKNOWN, ZoneState.HOT): "the same, but a coarse event came after the checkpoint began",
 }
-"""The simulator in `tests/sim/mirror` holds the log to this table."""
+"""The simulator in `tests/sim/mirror` fails if a zone makes any other transition."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """With `zones` zones the log says "everything". More than 3/4 of `hot` hot zones count as many."""
+    """Limits of the log. At `zones` zones it says "everything". Above 3/4 of `hot` hot zones it wants to drop some."""
 
     zones: int = 131_072
     hot: int = 1024
@@ -92,7 +92,7 @@ class Batch:
     suspect: dict[Zone, int] = field(default_factory=dict)
     """These blocks may or may not have changed: compare them, and send those that differ."""
     last_seen: dict[bytes, Place] = field(default_factory=dict)
-    """By the file's handle."""
+    """For each file's handle: the directory and name under which the file was last seen."""
 
     def add(self, other: Batch) -> None:
         """Add the blocks of `other`."""
@@ -112,7 +112,7 @@ class ActivityLog:
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
-        """While the log says "everything": the number of the last event that this covers. Otherwise None."""
+        """None, unless the log says "everything". Then a checkpoint must reach this event's number to end that."""
         self._fine: dict[Zone, int] = {}
         self._suspect: dict[Zone, int] = {}
         """As in `Batch`."""
@@ -127,7 +127,7 @@ class ActivityLog:
         self._lines: list[Line] = []
         """New lines for the journal."""
         self._written = Bitmap()
-        """What the journal says once it has `_lines`, too."""
+        """What the journal will say when `_lines` have been written to it."""
         self.wants_dump = False
         """The next write to the journal must be a dump (`bitmap`): new lines are not enough."""
         if bitmap is not None:
@@ -179,7 +179,7 @@ class ActivityLog:
     # ---- the peer ----
 
     def attached(self) -> None:
-        """At this event both copies were equal. Every later change goes to both nodes."""
+        """The peer was attached: both copies are equal, and every later change goes to both nodes."""
         self._paired = True
 
     def peer_lost(self) -> None:
@@ -216,7 +216,7 @@ class ActivityLog:
     # ---- a resync ----
 
     def take(self) -> Batch:
-        """Take all differences for one round of a resync. The journal keeps them until `sent`. Call `cool` before."""
+        """Take all differences for one round of a resync. The journal keeps them until `sent`. Call `cool` first."""
         batch = Batch(self._fine, self._suspect, dict(self._last_seen))
         self._sending.add(batch)
         self._fine, self._suspect = {}, {}
@@ -239,8 +239,8 @@ class ActivityLog:
         """Replace each hot mark by the blocks that are known to differ. A zone without such blocks leaves the log.
 
         Call it at the event ANNOUNCING_AGAIN: no change is under way then, and the data path reports every zone anew
-        afterwards. While the peer is attached it does nothing: until `checkpointed`, a change may be in the page caches
-        only.
+        afterwards. While the peer is attached this method does nothing. A change may then be only in the two page
+        caches, so its mark must stay until `checkpointed`.
         """
         if self._paired:
             return

@@ -118,7 +118,7 @@ class InodePaths:
 
 
 def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool]) -> tuple[set[bytes], set[bytes]]:
-    """All paths of the `wanted` files, and the handles of those that exist but have no path here.
+    """All paths of the `wanted` files, and the handles of those files that exist but were not found.
 
     Reads every directory, because no index leads from a file to its names. Leaves out paths for which `skips` is true,
     and all below them. Raises OSError.

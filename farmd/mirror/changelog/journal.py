@@ -3,8 +3,8 @@
 
 A half holds one *edition*: a dump of the whole bitmap, then lines that change it. When the half is full, the next
 edition begins in the other half. The reader takes the newest half whose dump is whole, and applies its blocks up to
-the first bad one. No block is written twice in one edition, so a torn write spoils only a block on which no change
-relied.
+the first bad one. No block is written twice in one edition, so a write that a crash interrupts spoils only its own
+block. No change relied on that block: the changes were still waiting for it.
 
 The writer must keep two promises. A change begins only when the block that names its zone is durable, *and all blocks
 before it*. A line that clears bits of a zone is written only when both disks have the same contents there.

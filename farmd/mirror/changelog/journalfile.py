@@ -61,7 +61,7 @@ class JournalFile:
         os.close(self._fd)
 
     def _write(self, blocks: Sequence[Block], end: BlockPosition, most: int) -> bool:
-        """Write the blocks up to `end`. False, and nothing is written, if the half would have more than `most` then."""
+        """Write the blocks up to `end`. False: the half would exceed `most` blocks, so nothing was written."""
         if end.number > most:
             return False
         if blocks:

@@ -241,7 +241,7 @@ class LogKeeper:
                 elif self._has_something():
                     self._do_between_changes(self._log.cool)
             except FarmError:
-                continue  # the peer was lost, which an event tells the agent, or this process ends
+                continue  # Either the peer was lost, and an event tells the agent so, or this process is ending.
 
     def _has_something(self) -> bool:
         with self._lock:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Byte ranges of files: turns the masks of zones into ranges, and finds out what of them is a hole."""
+"""Byte ranges of files: turns the masks of zones into ranges, and finds the holes in them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Range = tuple[int, int]
 
 
 def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[list[Range], list[Range]]]:
-    """These ranges of an open file in groups: (what holds data, what is a hole). At least one group, maybe empty.
+    """Split `ranges` of an open file into groups of (ranges with data, holes). Yields at least one group.
 
     A group has at most `limit_bytes` of data, and holes of any length: a file may be one hole of 16 TiB. Raises
     OSError.

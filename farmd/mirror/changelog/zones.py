@@ -62,7 +62,7 @@ Place = tuple[bytes, bytes]
 class Mark(NamedTuple):
     """A line of the journal: the copies may differ in the blocks `mask` of `zone`. It replaces the zone's earlier mark.
 
-    `compare`: which blocks differ is not known. A resync compares all of them, and sends those that do.
+    `compare`: which blocks differ is not known. A resync compares all blocks, and sends those that differ.
     """
 
     zone: Zone
@@ -113,7 +113,7 @@ class Bitmap:
     everything: bool = False
     """All files may differ, whatever `marks` says."""
     last_seen: dict[bytes, Place] = field(default_factory=dict)
-    """By the file's handle."""
+    """For each file's handle: the directory and name under which the file was last seen."""
 
     def apply(self, lines: Iterable[Line]) -> None:
         """Apply lines of the journal in their order."""

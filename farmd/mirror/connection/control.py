@@ -21,7 +21,7 @@ Its name is part of the protocol: a peer with another version of farmd looks for
 
 
 class Control:
-    """Both sides send an empty message five times in `timeout_s`, so silence means that the peer is lost."""
+    """One control connection. Both nodes send five heartbeats in `timeout_s`; after so long a silence it ends."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout_s: float) -> None:
         self._reader, self._writer, self._timeout_s = reader, writer, timeout_s

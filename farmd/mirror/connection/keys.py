@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 WITNESS = "mirror-witness"
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-"""The order of the curve P-256. A private key is between 0 and this."""
+"""The order of the curve P-256. A private key is a number above 0 and below this one."""
 AUTHORITY, CERTIFICATE, KEY = _FILES = "ca.pem", "node.pem", "node.key"
 
 
@@ -143,7 +143,8 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
 def make(folder: Path, name: str, owner: EllipticCurvePrivateKey | None = None) -> list[Path]:
     """Make an authority, and certificates for both nodes and a witness, each in its own folder. Returns the folders.
 
-    Without `owner` the authority's key is a new one, and is not kept. Raises Refused if `folder` exists.
+    `owner` is the authority's private key. Without it, a new key is made and not kept. Raises Refused if `folder`
+    exists.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization

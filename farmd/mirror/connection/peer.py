@@ -29,7 +29,7 @@ from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode, encode
 _GREETING = struct.Struct("<8sBB6x16sQ")
 _MAGIC = b"FARMMIR1"
 GREETING_S = 5.0
-"""The most time for connecting, for the greeting and for the TLS handshake, each."""
+"""Connecting, the greeting and the TLS handshake may each take this many seconds."""
 _BROKE_OFF = "it broke off. If that node runs, `farmctl mirror status` there says why"
 _log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class ConnectionKind(IntEnum):
     CONTROL = 1
     """Messages."""
     STREAM = 2
-    """Changes, as applications make them. The data path in C speaks its TLS."""
+    """Changes, as applications make them. The data path in C, not Python, does the TLS of this connection."""
     BULK = 3
     """A pass of the checksum engine."""
     ZONES = 4
@@ -205,7 +205,7 @@ class MirrorPeer:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
             why = "it was silent" if isinstance(error, TimeoutError) else str(error)
-            # A caller that breaks off may have lost power. Keep the earlier reason then, which says more.
+            # An error without a text means that the caller broke off. An earlier reason says more, so keep it.
             if why or not self.trouble:
                 self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"
             sock.close()

@@ -3,8 +3,9 @@
 
 A handle is four bytes of type and then what the file system gave. Names are bytes, relative to the directory.
 
-The directory may be a root over several (`cext/parts.h`): a path then begins with the name of its part, and the upper
-half of a handle's type is the part's number. Part 0 is the root itself, or all of an only directory.
+A mirror of several directories has one root above them (`cext/parts.h`), and each directory is a *part*. A path then
+begins with the name of its part, and the upper half of a handle's type is the part's number. Part 0 is that root. In a
+mirror of one directory, everything is in part 0.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class UnlessGone:
-    """Ends its context early, without an error, if nothing is at a path any more, or for an error number of `also`."""
+    """Like `contextlib.suppress`, for an OSError whose number is in GONE or in `also`."""
 
     def __init__(self, *also: int) -> None:
         self._also = also
@@ -44,7 +45,7 @@ class UnlessGone:
 
 
 def opened(root: int, path: bytes, flags: int, *, also: tuple[int, ...] = ()) -> OpenFd[int | None]:
-    """As `open_below`, for one context. None if nothing is there any more, or for an error number of `also`."""
+    """`open_below` for a `with` statement. Gives None if opening fails with an error number in GONE or in `also`."""
     with UnlessGone(*also):
         return OpenFd(open_below(root, path, flags))
     return OpenFd(None)
@@ -61,7 +62,7 @@ def has_parts(root: int) -> bool:
 
 
 def parts(root: int) -> list[bytes]:
-    """The names of the directories of a root over several; the first is part 1. Else empty. Raises OSError."""
+    """The names of the parts below `root`, beginning with part 1. Empty for a single directory. Raises OSError."""
     return sorted(map(os.fsencode, os.listdir(root))) if has_parts(root) else []
 
 
@@ -72,7 +73,7 @@ def part_of(root: int, path: bytes) -> int:
 
 
 def open_part(root: int, name: bytes) -> int:
-    """A directory of such a root: the one step that may lead onto another mount. Raises OSError."""
+    """Open the part `name` below `root`. Only this step of a path may lead onto another mount. Raises OSError."""
     return checked(library()[1].mirror_open_part(root, name))
 
 

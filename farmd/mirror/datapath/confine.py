@@ -23,7 +23,7 @@ _NEW_PIDS = 0x20000000
 def start_alone(command: Sequence[str], fds: Sequence[int], stdout: int | None = None) -> subprocess.Popen[bytes]:
     """Start a child as process 1 of a new PID namespace, with the descriptors `fds`. Raises KernelError or OSError.
 
-    No other process of this server has a number there. When the child ends, the kernel kills what it has started. Of
+    The child cannot see other processes of this server. When the child ends, the kernel kills what it has started. Of
     the signals for which the child has no handler, only SIGKILL and SIGSTOP from outside have an effect.
     """
 
@@ -35,7 +35,7 @@ def start_alone(command: Sequence[str], fds: Sequence[int], stdout: int | None =
             raise KernelError("the mirror's data path", f"it gets no PID namespace ({error.strerror})", step) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
-    with ThreadPoolExecutor(1) as own:  # All later children of the thread would be in that namespace, so it must end.
+    with ThreadPoolExecutor(1) as own:  # A thread for this call only: its later children would share the namespace.
         return own.submit(start).result()
 
 

@@ -6,8 +6,8 @@
                     the backing directory, for the mirror's own processes
     FOLDER/copy     the same, read-only, for people
 
-`apart` is a file system of its own. Programs that change files all over a disk do not enter it: `find / -xdev ... -exec
-chown` would otherwise change the copy without the mirror.
+`apart` is a small tmpfs. It keeps out programs that walk through one file system, such as `find / -xdev ... -exec
+chown`. They would otherwise reach the backing directory, and change the copy without the mirror.
 
 Without a cover: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never gets
 these writes, and the next failover loses them. With it, the database finds no data and fails at once.
@@ -15,8 +15,8 @@ these writes, and the next failover loses them. With it, the database finds no d
 With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
 only while the agent runs. The cover stays when the agent is stopped.
 
-The kernel's table of mounts shows with each cover the path that it was made for: `farmd-cover[/srv/data]` in `findmnt`.
-So a cover is found also after somebody has renamed a folder above it, or has mounted over one.
+The kernel's table of mounts shows for which path each cover was made: `farmd-cover[/srv/data]` in `findmnt`. So the
+agent finds a cover even after somebody has renamed a folder above it, or has mounted a disk over such a folder.
 """
 
 from __future__ import annotations
@@ -130,8 +130,8 @@ def closed_after_failure(folder: Path) -> Iterator[None]:
 def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
     """While the agent runs: raise Refused if a directory's path no longer leads to this node's copy.
 
-    Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. What is at the
-    path now belongs to that person: the agent must neither cover it nor count its own copy as what programs use.
+    Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. The files at
+    the path are then not the mirror's. The agent must not cover them, and must not report that programs use its copy.
     """
     table = MountTable()
     for each in config.directories:

@@ -22,7 +22,7 @@ from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernelmounts import layers, remove_dead, top
 
 POINT = "mount"
-"""Where in the mirror's folder its own file system is mounted. Programs see it at the directories."""
+"""The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
@@ -138,9 +138,10 @@ def check_own(config: MirrorConfig) -> None:
 
 
 def refuse_subvolumes(config: MirrorConfig) -> None:
-    """Before the first start: raise Refused if a subvolume of Btrfs lies below a directory. Later nobody can make one.
+    """Before the first start: raise Refused if a subvolume of Btrfs lies below a directory.
 
-    Its inode numbers are also those of other files, so the data path does not enter it.
+    A subvolume repeats the inode numbers of other files, so the data path does not enter it. One check is enough:
+    nobody can make a subvolume through the mounted mirror.
     """
     for path in filter(Path.is_dir, config.paths):
         if (found := btrfs.subvolume_below(path)) is not None:

@@ -36,8 +36,11 @@ class DirectoryIdentity:
     born_ns: int
     """Time of birth in nanoseconds since 1970; 0 if the file system keeps none."""
     volume: int = 0
-    """Where these two are not enough: the subvolume on Btrfs, whose snapshots have both of their origin; and a number
-    from the UUID for the root of an ext4, which is inode 2 and born in whole seconds. 0: none, or not known."""
+    """A third number, for two cases in which inode number and time of birth are not enough. 0: none, or not known.
+
+    On Btrfs it is the subvolume, because a directory in a snapshot has the same inode number and time as the original.
+    For the root of an ext4 it comes from the UUID, because that root is always inode 2, with a time in whole seconds.
+    """
 
 
 def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:

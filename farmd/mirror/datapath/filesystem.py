@@ -46,7 +46,7 @@ MOUNT_TRANSITIONS: Transitions = {
     (MountState.UNDECIDED, MountState.REFUSING): "the core steps down",
     (MountState.ALONE, MountState.REFUSING): "the core steps down",
 }
-"""What the core's commands and the stream make of a mount. The simulator's model of the data path is held to it."""
+"""How the state of a mount may change. The simulator fails if its model of the data path makes any other transition."""
 
 
 class EventKind(StrEnum):
@@ -126,11 +126,11 @@ class Stats:
 
 
 SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"
-"""The next step where only the log says more. The data path does not know its mirror's name."""
+"""The next step for errors that only the system's log explains. The data path does not know its mirror's name."""
 _NAMELESS = 4096
-"""Most files that `nameless` returns.
+"""`nameless` returns at most this many files.
 
-If a file beyond those changes, the data path drops the peer, which connects again.
+If one of the other files changes, the data path drops the peer, and the peer connects again.
 """
 
 
@@ -237,7 +237,7 @@ class MirrorFileSystem:
         self._lib.mirror_confirm(self._fs, number)
 
     def announce_again(self) -> None:
-        """Announce every zone anew, from a moment between two changes. An ANNOUNCING_AGAIN event marks this moment."""
+        """Make the data path forget which zones it has reported. It does so between two changes: ANNOUNCING_AGAIN."""
         self._lib.mirror_announce_again(self._fs)
 
     def fileno(self) -> int:

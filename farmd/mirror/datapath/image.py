@@ -43,7 +43,7 @@ class Image:
     """The image of one mirror: its loop device and its mount. Every method may block."""
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
-        """`name`: that of the directory, if its mirror has several."""
+        """`name`: the directory's name as a part, if the mirror has several directories."""
         self._directory, self._file = directory, Path(name, IMAGE_FILE)
         self.point = folder / POINT
         """Where the mirror's own file system is mounted."""
@@ -61,8 +61,8 @@ class Image:
         with self._mounting:
             if self.is_mounted():
                 return False
-            # After `umount -l` programs may still use the ext4. Through the same device the kernel mounts the same one.
-            # The mount keeps the device; without a mount it vanishes now.
+            # After `umount -l` programs may still use the ext4. So use its loop device again: the kernel then shares
+            # one ext4 between both mounts. If the mount fails, a new loop device vanishes when it is closed.
             with scoped(self._open_loop() or self._attach()) as device:
                 self._loop = os.readlink(f"/proc/self/fd/{device}")
                 mount_device(self._loop, self._directory)
@@ -104,7 +104,7 @@ class Image:
         return f"{os.major(number)}:{os.minor(number)}"
 
     def _open_loop(self) -> int | None:
-        """Open the last loop device, if it is still on the file that the mirror serves now."""
+        """Open the loop device of the last `mount`. None if its file is not on the FUSE mount that runs now."""
         with contextlib.suppress(OSError), scoped(os.open(self._loop, os.O_RDONLY | os.O_CLOEXEC)) as loop:
             (behind,) = struct.unpack_from("=Q", fcntl.ioctl(loop, _LOOP_GET_STATUS64, bytes(_STATUS_BYTES)))
             if f"{os.major(behind)}:{os.minor(behind)}" == top(self.point).device:
@@ -112,7 +112,7 @@ class Image:
         return None
 
     def is_read_only(self) -> bool:
-        """Whether the mounted ext4 takes no changes, as after a failed write to its journal. A new mount ends that."""
+        """Whether the ext4 has become read-only, as after a failed write to its journal. Mounting it anew helps."""
         if not self.is_mounted():
             return False
         return any(_READ_ONLY.intersection(each.options) for each in MountTable().layers(self._directory)[-1:])

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mounts and what is mounted. `BindMounts` shows the directories of one tree at the paths where programs expect them:
+"""Mounts, unmounts, and finds out what is mounted and which programs use it.
+
+`BindMounts` shows the directories of one FUSE file system (the *tree*) at the paths where programs expect them:
 
     MOUNT_POINT/data --- bind mount ---> /srv/pg/data
     MOUNT_POINT/wal  --- bind mount ---> /ssd/pg/wal
@@ -127,9 +129,9 @@ def remount(directory: Path, *, read_only: bool) -> None:
 
 
 def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
-    """Bind at `directory` what is hidden at `source` by the uppermost mounts that match `above`. Those mounts stay.
+    """Show at `directory` what lies hidden below the mounts at `source`. Raises OSError.
 
-    Raises OSError.
+    Only the uppermost mounts for which `above` is true are passed over. They stay mounted.
     """
     count = len(list(takewhile(above, reversed(layers(source)))))
     with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
@@ -183,12 +185,12 @@ def users(directory: Path, covered: Path | None = None) -> list[str]:
 
 
 def users_of_device(device: str) -> list[str]:
-    """As `users`, for a whole file system (`Mount.device`). This also finds those in a mount that was detached."""
+    """As `users`, for a whole file system (`Mount.device`). Also finds programs that stayed after `umount -l`."""
     return _programs(lambda link: _device_of(link) == device)
 
 
 def _device_of(link: Path) -> str:
-    """Ask the kernel for what it has cached: the file may be on any file system, also on one that hangs."""
+    """The device of the file that `link` leads to. Uses only the kernel's cache, because a file system may hang."""
     answer = libc.buffer(_STATX_BYTES)
     with suppress(OSError):
         libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)

@@ -21,7 +21,7 @@ class Mount(NamedTuple):
 
 
 class Spot(NamedTuple):
-    """A directory, whatever paths lead to it: its file system, and its path from the root of that."""
+    """Identifies a directory without regard to mounts: by its file system, and its path inside that file system."""
 
     device: str
     inside: Path
@@ -36,10 +36,10 @@ class MountEntry(NamedTuple):
     root: Path
     mount: Mount
     options: list[str]
-    """Those of the file system, which all its mounts share."""
+    """The options of the file system. All its mounts share them."""
 
     def spot(self, path: Path) -> Spot:
-        """The directory that this mount has at `path`, which is its own path or one below it."""
+        """The directory that this mount shows at `path`. `path` is the mount point, or lies below it."""
         return Spot(self.mount.device, self.root / path.relative_to(self.path))
 
 

@@ -8,7 +8,10 @@ from functools import lru_cache
 from typing import Any
 
 ZONE_BYTES, ZONES = 1 << 16, 1 << 24
-"""As in `cext/mirror/pause.c`. In a larger file, zones that are `ZONES` apart have the same number."""
+"""The zones in which the receiver notes its writes for a trial (`cext/mirror/pause.c`); not those of the activity log.
+
+In a file above 1 TiB, zones that are `ZONES` apart have the same number.
+"""
 MOST_ZONES = 8192
 
 
@@ -61,7 +64,7 @@ def pause_received(ms: int) -> None:
 def written_zones() -> list[int]:
     """The zones of any file that streams have written in this process since the last call.
 
-    If these are `MOST_ZONES`, the next call has more.
+    Returns at most `MOST_ZONES` zones. The next call returns the rest.
     """
     ffi, lib = library()
     room = ffi.new("uint32_t[]", MOST_ZONES)

@@ -2,10 +2,11 @@
 """Moves a directory's files into an image when its mirror begins, and out of it when the mirror is removed.
 
 One rule makes both safe at every interruption: as long as `farmd.image` is in the directory, it has all data. The image
-gets its name only when it is complete and durable. It loses its name only when the files beside it are.
+gets its name only when it is complete and durable. It is deleted only when the files that were copied out of it are
+complete and durable.
 
-A mark in the mirror's folder says that files beside the image are only copies. Without a mark somebody else has put
-them there, and nothing is deleted.
+A marker file in the mirror's folder says that the files beside the image are copies of what the image holds. Without a
+marker file, somebody else has put those files there, and this module deletes nothing.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
 
 PACKING, UNPACKING = "packing", "unpacking"
-"""The marks."""
+"""The names of the two marker files."""
 _LOST = "lost+found"
 _CLOEXEC, _SET_STRING, _CREATE = 1, 1, 6
 """FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC, FSCONFIG_SET_STRING, FSCONFIG_CMD_CREATE."""
 _SPARE = 1.05
-"""A copy may take so many times the room of its files."""
+"""Copying files needs this many times as much free space as the files take now."""
 
 
 def pack(backing: Path, size_bytes: int, folder: Path) -> None:
-    """Leave in `backing` only a sparse image with the files that were there. An image that is there alone stays.
+    """Move all files of `backing` into a new sparse image there. If an image exists already, it is kept.
 
     `folder` is the mirror's. Nobody may write to `backing` meanwhile. Raises FarmError; a later call goes on safely.
     """
@@ -57,7 +58,7 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
 
 
 def unpack(backing: Path, folder: Path) -> None:
-    """Put the image's files in its place, if there is an image. Raises FarmError or OSError; then the image stays."""
+    """If `backing` has an image, replace it by its files. Raises FarmError or OSError; then the image stays."""
     if not (backing / IMAGE_FILE).exists():
         return
     _remove_copies(backing, folder)
@@ -91,7 +92,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
         raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
     _run("mkfs.ext4", *options, _path_of(file))
     with _opened(file) as inside:
-        (inside / _LOST).rmdir()  # Databases take it for their own, and cannot read it. e2fsck makes it anew.
+        (inside / _LOST).rmdir()  # Databases stumble over a folder that they cannot read. e2fsck makes it anew.
         _check_room(backing, inside)
         _copy(backing, inside)
     os.fsync(file)
@@ -142,7 +143,7 @@ def _copy(source: Path, target: Path) -> None:
 
 
 def _run(*words: str) -> None:
-    """Run a program that ends when this process dies: the next run must be alone with the files."""
+    """Run a program. It is killed if this process dies, so that it cannot change files while the next run works."""
     done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
     if done.returncode:
         said = done.stderr.strip().partition("\n")[0]

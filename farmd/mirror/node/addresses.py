@@ -31,7 +31,7 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 
 
 class AddressWatch:
-    """Reads the node's `mirror.toml` every two seconds, and the register when that may have changed."""
+    """Reads the node's `mirror.toml` every two seconds. Also reads the register now and then, in case it was lost."""
 
     def __init__(self, agent: Agent, folder: Path) -> None:
         self._agent, self._folder = agent, folder

@@ -78,9 +78,9 @@ class Agent:
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
-        """They run until the agent stops."""
+        """Tasks that run until the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
-        """They are cancelled when the peer is lost."""
+        """Tasks that are cancelled when the peer is lost."""
         self._halted = False
         self._mount_error: FarmError | None = None
         self.is_mounting = False
@@ -303,11 +303,11 @@ class Agent:
 
     @property
     def can_go_back(self) -> bool:
-        """The copy is half-synced, has a snapshot of its last whole state, and no peer that could mend it."""
+        """The copy is half-synced and has a snapshot, and no peer is connected that could finish the resync."""
         return self.core.record.half_synced and self.peer.control is None and self.snapshot.record is not None
 
     async def restore_snapshot(self) -> None:
-        """Take a half-synced copy back to its snapshot. Raises FarmError."""
+        """Restore a half-synced copy from its snapshot. Raises FarmError."""
         if (record := await self.snapshot.restore()) is not None:
             await self._mark_everything()
             self.post(on.CopyIsIntact(record, from_snapshot=True))
@@ -338,7 +338,7 @@ class Agent:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # Not OSError: that must stop the caller, or it would trust an incomplete log.
+        except FarmError as error:  # An OSError must end the caller, which would else trust an incomplete log.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECORDS)

@@ -118,7 +118,7 @@ class StoreArbiter:
 
 
 def _decoded(name: str, mirror: bytes, data: bytes | None) -> Register:
-    """The register with this content. None: there is none yet, for the mirror never began. Raises FarmError."""
+    """The register with this content. `data` is None if no node has claimed it yet. Raises FarmError."""
     try:
         return Register() if data is None else decode_register(mirror, data)
     except ValueError as error:

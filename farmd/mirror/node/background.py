@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Long work of a mirror's child process: goes on in a thread while the process takes orders, and ends with an event."""
+"""Runs long work of a child process in a thread, so that the process can take orders. An event reports the end."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 MESSAGE_BYTES = 192 * 1024
-"""Most bytes of an order, an answer or an event."""
+"""An order, an answer or an event has at most this many bytes."""
 
 Message = dict[str, Any]
 """The same type as in `farmd.base.line`. Importing that module would load asyncio into each child process."""

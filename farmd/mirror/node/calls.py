@@ -25,7 +25,7 @@ from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
 _PACK_S = 20.0
-"""An order waits for so long while files move into the image."""
+"""Seconds that a promotion waits while the directory's files are copied into the image."""
 
 
 class AgentCalls:
@@ -57,7 +57,10 @@ class AgentCalls:
         raise FarmError("the mirror's agent", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
-        """Whether the register says that the peer has taken over. Then this node hangs up, and so steps down."""
+        """Whether the register says that the peer has taken over.
+
+        If so, this node disconnects the peer. A primary then claims the register, is denied, and steps down.
+        """
         agent = self._agent
         register = await agent.arbiter.read()
         is_newer = register.generation.epoch > agent.core.record.generation.epoch
@@ -71,7 +74,7 @@ class AgentCalls:
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
 
-        The peer has the clients, and has asked this node's farmd in vain to end the application.
+        Clients reach the peer, not this node. The peer has asked this node's farmd to end the application, but in vain.
 
         Without `force`, hand over only if no program uses the files. That is for the case that farmd does not run here,
         and the application has ended.
@@ -143,7 +146,7 @@ class AgentCalls:
 
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
         """
-        # If this node's own data path has died, the core learns that before the order.
+        # This call reveals a dead data path on this node, so that the core hears of it before it gets the order.
         await self._agent.primary.stats()
         control, hello = self._agent.peer.control, self._agent.peer.hello
         if control is not None and hello is not None and hello.primary:

@@ -118,7 +118,7 @@ class ImageClone(DirectoryClone):
 
 
 def _zones_with_data(fd: int) -> Iterator[int]:
-    """Where the zones begin that are no holes."""
+    """The offset of each zone that holds data."""
     at = 0
     while True:
         try:
@@ -132,7 +132,10 @@ def _zones_with_data(fd: int) -> Iterator[int]:
 
 
 def _copy_zones(old: int, new: int, places: Iterable[int]) -> None:
-    """Zeros are not written over zeros: after `fstrim` all free zones count as written, and would fill the disk."""
+    """Copy the zones at `places`, but write no zeros over zeros.
+
+    After `fstrim` all free zones count as written. Writing them all would fill the disk.
+    """
     zeros = bytes(ZONE_BYTES)
     for at in places:
         data = os.pread(old, ZONE_BYTES, at)
@@ -155,7 +158,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:
-    """Each subvolume of a Btrfs has a device number of its own."""
+    """Device numbers cannot tell this on Btrfs, where each subvolume has a number of its own."""
     if not (btrfs.has(source) and btrfs.has(place)):
         return source.stat().st_dev == place.stat().st_dev
     return btrfs.file_system(source) == btrfs.file_system(place)

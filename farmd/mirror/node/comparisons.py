@@ -110,7 +110,8 @@ class Comparisons:
             counters, found = await self._find_differences(epoch, repair=order.repair)
         finally:
             if self._repair_is_open:
-                # The repair was cut. No log names the files that are half repaired, so everything must be compared.
+                # The repair was interrupted. No log names the files that are half repaired, so everything must be
+                # compared.
                 self._post(on.Ordered(ResyncOrder()))
         result = self._outcome(counters, found) | {"repaired": order.repair}
         not_compared = counters["errors"] + counters["files_changing"]

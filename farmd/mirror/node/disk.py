@@ -82,7 +82,7 @@ async def watch_room(
     """Post DiskRoom when a disk of the replicated directories becomes full, and when it has room again.
 
     Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it anew.
-    That waits until the disk has room. Programs can still read until then, and a new mount would fail in the same way.
+    While the disk is full, post no LocalFailure: programs can still read, and a new mount would become read-only again.
     """
     places, was_full = [backing(folder, each) for each in config.directories], False
     while True:
@@ -106,7 +106,7 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 def _has_no_room(place: Path) -> bool:
     disk = os.statvfs(place)
-    # Root may use all free blocks of an ext4. Btrfs also counts blocks as free that it keeps for names.
+    # Root may use all free blocks of an ext4. On Btrfs `f_bfree` includes blocks that are reserved for metadata.
     return _is_too_little(disk.f_bavail if btrfs.has(place) else disk.f_bfree, disk)
 
 

@@ -24,8 +24,11 @@ FILE = "journal"
 MUST_COMPARE_ALL = "repairing"
 """While this file exists, the next resync must compare everything.
 
-It exists during a repair, because no log names half-repaired files. The agent also makes it at its start if programs
-could write to the backing directory, and while it waits for the data path to write "everything" into the journal.
+The agent makes it in three cases:
+
+- during a repair, because no log names half-repaired files;
+- at its start, if the backing directory was not covered, so that programs could write there;
+- while it waits for the data path to write "everything" into the journal.
 """
 UNTRUSTED = "records/untrusted"
 """This file says that the copy's disk has failed a write.
@@ -39,7 +42,10 @@ class NodeJournal:
     """One node's journal and marks. What a method writes is durable on return. Every method may raise OSError."""
 
     def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = ()) -> None:
-        """A journal made with other `excluded` patterns counts as damaged: it lacks changes to files excluded then."""
+        """A journal that was made with other `excluded` patterns counts as damaged.
+
+        Such a journal lacks the changes to files that were excluded then and are replicated now.
+        """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
@@ -99,7 +105,7 @@ class NodeJournal:
         self.clear_must_compare_all()
 
     def set_must_compare_all(self) -> None:
-        """A repair of the peer's copy begins. Until it ends, the journal lacks some differences, also after a crash."""
+        """Make the file MUST_COMPARE_ALL: the journal lacks some differences, for example during a repair."""
         self._repair_mark.touch()
         sync_folder(self.path.parent)
 

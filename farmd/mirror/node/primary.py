@@ -66,7 +66,7 @@ class PrimarySide:
         self._mounted = False
         self._unmounting = False
         self._uncovered: set[str] = set()
-        """Directories that were found uncovered, until the activity log says "everything" because of them."""
+        """Directories that were found uncovered. They stay in this set until the activity log says "everything"."""
         self._is_touched = False
         """A directory was uncovered, and programs may still work in the backing directory."""
         self._is_moved = False
@@ -191,7 +191,7 @@ class PrimarySide:
                 self._post(LocalFailure(str(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused if programs work in the backing directory since then.
+        """Cover again what somebody uncovered. Raises Refused if programs still work in the backing directory.
 
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
         everything and ends; 2. the programs go on writing to the backing directory, while both copies count as equal.
@@ -215,7 +215,7 @@ class PrimarySide:
         self._is_touched, self._peer.barred = False, ""
 
     async def refuse_if_moved(self) -> None:
-        """While a directory is not at its path, this node cannot serve: it stays out of the mirror, and says why."""
+        """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection."""
         try:
             covers.refuse_if_moved(self._config, self._folder)
         except Refused as error:
@@ -223,7 +223,7 @@ class PrimarySide:
             self._post(LocalFailure(str(error)))
             raise
         if self._is_moved and self._child is None:
-            # A primary that stepped down could not reach its mounts.
+            # The path is right again. Remove the mounts that this node could not reach when it stepped down.
             if self._image is not None:
                 await asyncio.to_thread(self._image.drop)
             directories.clear(self._config, self._folder)
@@ -287,7 +287,7 @@ class PrimarySide:
     async def mark_everything(self) -> None:
         """Let the activity log say "everything": the next resync must compare all of both copies."""
         if self._mounted:
-            # The marker file of a repair says "everything" until the journal does. Without it: 1. the data path dies
+            # The file MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
             self._journal.set_must_compare_all()
             await self._data_path().do("log", everything=True)

@@ -43,7 +43,7 @@ from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
-"""Most announcements that may wait for their connection, and most connections that may wait for an announcement."""
+"""At most this many announcements wait for their connection, and this many connections for their announcement."""
 
 
 class SecondarySide:
@@ -141,7 +141,7 @@ class SecondarySide:
     async def written(self) -> Message:
         """The `zones` that the stream has written since the last call (`native.written_zones`). Raises as `pause`.
 
-        They are all that has changed as long as `turn` stays the same.
+        The answer's `turn` rises when a resync, a repair or a new stream begins. The zones then miss some changes.
         """
         turn = self._turn
         return {"zones": (await self._following().do("written"))["zones"], "turn": turn}
@@ -229,7 +229,7 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "passes", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "record": f"{records}/checksum"}
         order["before"] = f"{records}/{self._snapshot.before.name}"
-        # The first pass reads all of an untrusted copy from the disk. Later passes may use its memo.
+        # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
         if order["from_disk"]:
@@ -277,7 +277,7 @@ class SecondarySide:
         return answer
 
     def _make_room_if_full(self, error: str) -> None:
-        """The child tells its errors only as texts."""
+        """Remove the snapshot if `error` says that the disk is full. The child reports its errors only as texts."""
         if any(os.strerror(code) in error for code in (errno.ENOSPC, errno.EDQUOT)):
             self._snapshot.make_room()
 

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """A snapshot of a secondary's copy from before a resync. During the resync the copy mixes old and new files.
 
-If the primary is lost during the resync, `promote --accept stale` takes the copy back to its snapshot. The snapshot
+If the primary is lost during the resync, `promote --accept stale` restores the copy from its snapshot. The snapshot
 lies beside the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When the snapshot is durable,
 the agent writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks
 (XFS, Btrfs), and a directory that is not itself a mount point.
 
 People can change or remove the snapshot like any folder. So the agent keeps its fingerprint in `FOLDER/whole.sum`, and
-takes the copy back only to a snapshot that still has this fingerprint.
+restores only a snapshot that still has this fingerprint.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
 _REST = 20
-"""After a look at the snapshot, `look` rests for this many times as long as the look took."""
+"""After a check of the snapshot, `look` makes no further check for this many times as long as that one took."""
 
 
 class CopySnapshot:
@@ -127,7 +127,7 @@ class CopySnapshot:
             self._begin(self._give_up)
 
     async def restore(self) -> MirrorRecord | None:
-        """Take the copy back to its snapshot. Returns its record; None without a snapshot. Raises FarmError."""
+        """Restore the copy from its snapshot. Returns its record; None without a snapshot. Raises FarmError."""
         record = self.record
         if record is not None:
             await asyncio.shield(self._begin(self._restore))
@@ -246,7 +246,8 @@ def _fingerprint(places: list[Path]) -> bytes:
 def _clear_names(source: Path, target: Path) -> None:
     """Remove from `target` each name that `source` has, unless it is a folder in both. Raises OSError.
 
-    A symbolic link in the place of a folder goes before the names below it, so nothing outside `target` is touched.
+    If `target` has a symbolic link where `source` has a folder, the link is removed before any name below it is looked
+    at. So nothing outside `target` is touched.
     """
     for path, about in _walk(source):
         with suppress(FileNotFoundError):
@@ -300,7 +301,10 @@ def share_tree(source: Path, place: Path, *, or_copy: bool = False) -> None:
 
 
 def _prepare_files(source: Path, place: Path) -> None:
-    """On Btrfs cp does not copy `chattr +C`. So make those files empty that would inherit the wrong flag in `place`."""
+    """On Btrfs, create each file in `place` whose flag `chattr +C` differs from that of its folder, and set the flag.
+
+    cp does not copy this flag, and two files share blocks only if they agree in it.
+    """
     for path, about in _walk(source):
         target = place / path
         if stat.S_ISDIR(about.st_mode):

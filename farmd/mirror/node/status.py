@@ -29,11 +29,11 @@ Had the peer been in sync and then been lost, the primary would have begun a new
 
 async def agent_status(agent: Agent) -> dict[str, Any]:
     """What `farmctl mirror status` shows."""
-    with suppress(TimeoutError):  # A long look goes on, and a later status shows its result.
+    with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_LOOK_S):
             await agent.snapshot.look()
     status, config = agent.core.status(), agent.config
-    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Whoever reads "primary" starts the application.
+    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers take "primary" for "mounted".
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):

@@ -5,8 +5,8 @@ An application that has never started on the secondary may fail to start at a fa
 then: beside the mirror, cut off from the network (`trialroom`), and on a clone that is thrown away.
 
     FOLDER/trial-wanted   what to do, written by farmd
-    FOLDER/trial-running  the same, while clones may lie about. After a crash the next run only cleans up
-    FOLDER/trial-result   what came of it
+    FOLDER/trial-running  that file, renamed while the trial runs. After a crash the next run only removes the clones
+    FOLDER/trial-result   the result
     FOLDER/trial.log      what the application wrote
 """
 
@@ -41,7 +41,7 @@ from farmd.mirror.node.trialroom import TrialRoom
 _CLONE = "trial"
 _MOST_WORDS = 300
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
-"""Most rounds while the primary writes. A round shorter than `_SHORT_S` seconds ends them early."""
+"""At most so many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
 _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _PAUSES = 0.8, 3
@@ -94,7 +94,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
-    """What the room mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
+    """What the sandbox mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
     if not isinstance(clone, ImageClone):
         return str(clone.place)
     with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:

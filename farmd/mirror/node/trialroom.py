@@ -2,8 +2,8 @@
 """The sandbox in which a trial starts a database on a clone. The database cannot affect anything outside.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
-clones are at the paths of their directories. All else is read-only, but for empty folders for temporary files,
-sockets and logs. There is no network but the loopback. When the script ends, all that it started is killed.
+clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
+All else is read-only. There is no network but the loopback. When the script ends, all that it started is killed.
 
 A `TrialRoom` as JSON comes on standard input; `{"status": 0, "seconds": 1.2}` goes out. The script writes to standard
 error.

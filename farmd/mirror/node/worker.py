@@ -9,7 +9,7 @@ orders, `{"id": 1, "do": "attach", ...}`, some with descriptors. The answer is `
 1, "error": {...}}`. The child also reports events: `{"event": "lost", ...}`. If the agent closes its end, the child
 unmounts by force and exits.
 
-An agent outlives upgrades of farmd, and the children that it starts after one are newer than itself. So orders and
+An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So orders and
 events only grow: no field goes away or changes its meaning, and a new one has a default.
 """
 

@@ -58,7 +58,7 @@ class Register:
     generation: Generation = BLANK
     holder: NodeId = NOBODY
     moves: int = 0
-    """How often the register was changed. So no two of its values are ever the same."""
+    """How often the register was changed. This count makes sure that the register never has the same value twice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
 
 
 def followed(register: Register, generation: Generation, node: NodeId) -> Register:
-    """The node's own register after its copy got `generation`, or was given up (BLANK)."""
+    """With the operator's arbiter: the node's register after its copy got `generation`, or was given up (BLANK)."""
     if generation == BLANK != register.generation:
         return Register(moves=register.moves + 1)
     if generation.epoch > register.generation.epoch:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Claims the arbiter's register: to become primary, or to go on without the peer.
 
-A claim is durable before it is sent, and stays open until the arbiter answers, also over a crash. Until then the node
-cannot know whether the register has changed. So the node repeats an open claim unchanged, and makes a new one only if
-none is open.
+A claim is durable before it is sent, and stays open until the arbiter answers, even if the node crashes. Until then the
+node cannot know whether the register has changed. So the node repeats an open claim unchanged, and makes a new one only
+if none is open.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """The arbiter told what its register holds. If that is no longer `expected`, it shows how the open claim ended.
+    """The arbiter told what its register holds. If the register has changed, that shows how the open claim ended.
 
     A primary, or a node that is being promoted, waits for the answer to its claim instead. Otherwise: 1. the node reads
     the register, then claims it, and the claim is granted; 2. the older reading arrives first, and the node takes it
@@ -110,7 +110,7 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
 
 
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim a register that has lost this primary's generation, if it has not changed since it was read."""
+    """Claim a register that has lost this primary's generation. The claim is denied if it has changed since."""
     new = Generation(state.record.generation.epoch + 1, state.draw_tag())
     state.persist(claim=Claim(register.generation, new, Occasion.ALONE), peer_stale=True)
     ask_arbiter(state, now_ns)
@@ -186,7 +186,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def _go_on(state: MirrorState, now_ns: int) -> None:
-    """The primary's claim was granted. Tell a peer in sync the new generation; without a peer, go on alone."""
+    """The primary's claim was granted. Send the new generation to the peer if that is in sync; else go on alone."""
     state.step_down_at_ns = FAR_NS
     if state.peer_sync is PeerSync.SYNCED:
         announce_generation(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.

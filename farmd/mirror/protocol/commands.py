@@ -73,7 +73,7 @@ class Say:
 class SetGate:
     """From now on this gate says what an operation needs before it returns.
 
-    CLOSED also ends the stream of changes: the connection may outlive this primary.
+    CLOSED also ends the stream of changes, because the control connection may stay open after this node was primary.
     """
 
     gate: AckGate

@@ -4,7 +4,9 @@
 **Words.** *Agent*: the process around this core (`farmd.mirror.node`); it carries out the core's commands. *Record*:
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
-counts. *Claim*: a request to the arbiter to change the register by compare-and-swap.
+counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
+resync overwrites. *Up to date*, or *whole*: the copy holds the data as they were at one moment. Such a copy may still
+be older than the peer's.
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
 `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
@@ -28,7 +30,7 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 5. *Follow.* A copy may be overwritten only by a copy whose history contains its generation. Before the first change the
    target records that its copy is not to be trusted. The target may have been a primary that crashed while it wrote, so
    the resync also covers what the target's activity log names.
-6. *Switch, then done.* When nothing is left to send, the primary first stops acknowledging without the peer, and then
+6. *End of a resync.* When nothing is left to send, the primary first stops acknowledging without the peer, and then
    says `Done`. The target flushes, records that it is up to date, clears its activity log, and then answers.
 7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
    histories are shown, and the administrator gives up one copy.
@@ -36,7 +38,7 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 9. *Bases.* A generation is a *base* if this node's activity log names everything in which its copy differs from a copy
    of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a new
    generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary
-   generation. That is a base, too, because the log then says that everything may differ.
+   generation. The temporary generation is a base, too, because the log then says that everything may differ.
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A
@@ -238,8 +240,8 @@ class MirrorCore:
                     # The peer goes on without this copy, whose disk may be full or have failed.
                     state.missed_no_writes = False
                 if state.peer_sync is PeerSync.NONE:
-                    # The deadline was for this `Hello`. During a resync it is for `TargetReady` or `UpToDate`, and must
-                    # stay.
+                    # This node waited for the `Hello`, so clear the deadline. During a resync the node waits for
+                    # `TargetReady` or `UpToDate` instead, and keeps the deadline.
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
             case BecomeTarget():
@@ -264,7 +266,7 @@ class MirrorCore:
             state.out.append(Disconnect(state.session, cause))
 
     def _on_disk_failed(self, event: DiskFailed) -> None:
-        """A primary hands over if it can. A secondary may not be promoted before a resync has compared all of it."""
+        """A primary hands over if it can. A secondary may not be promoted until a resync has compared all its files."""
         state, cause = self._state, event.cause
         if state.is_primary:
             claims.on_disk_failed(state, cause, is_log=event.is_log)

@@ -13,7 +13,7 @@ from farmd.mirror.protocol.record import MirrorRecord
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """A Recover ended. `log_usable`: the activity log can be read, and no mark says that it is incomplete."""
+    """A Recover ended. `log_usable`: the activity log can be read, and names all places where the copy may differ."""
 
     log_usable: bool
 
@@ -95,7 +95,7 @@ class VerifyEnded:
     session: int
     differences: int
     not_compared: int = 0
-    """Names of which nobody knows whether they differ."""
+    """How many names could not be compared: they were unreadable, or kept changing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class CopyIsIntact:
 
     record: MirrorRecord
     from_snapshot: bool
-    """The agent has taken the copy back to its last whole state. False: the resync had not changed anything yet."""
+    """The agent has restored the copy from its snapshot. False: the resync had not changed anything yet."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,12 +15,15 @@ from enum import StrEnum
 from farmd.model.nodes import NodeId
 
 MAX_HISTORY = 64
-"""How many generations a node remembers. A peer with an older copy counts as diverged: the administrator decides."""
+"""How many generations a node remembers. If the peer's generation is older than all of them, that is a split brain."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Generation:
-    """Names the data from one granted claim to the next. Epoch 0 with a tag is temporary: see `BecomeTarget.base`."""
+    """Names the data from one granted claim to the next.
+
+    A generation with epoch 0 and a tag is *temporary*: a target has it while a resync compares everything.
+    """
 
     epoch: int
     tag: int

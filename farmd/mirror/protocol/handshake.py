@@ -27,7 +27,7 @@ class HandshakeResult(StrEnum):
 
 
 def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
-    """Decide for the node of `mine`. `alone`: it may have acknowledged writes without the peer in this generation."""
+    """Decide for the node that sent `mine`. `alone`: that node acknowledges writes without its peer."""
     if mine.mirror != theirs.mirror or mine.node == theirs.node:
         return HandshakeResult.FOREIGN
     standing = compare(mine, theirs)

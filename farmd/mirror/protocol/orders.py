@@ -30,7 +30,7 @@ class Promote:
 
     accept: Accept = Accept.NOTHING
     has_whole_state: bool = False
-    """This copy is half-synced, and `Accept.STALE` would first take it back to its last whole state."""
+    """This copy is half-synced, but has a snapshot from before the resync. `Accept.STALE` restores that first."""
 
 
 @dataclass(frozen=True, slots=True)

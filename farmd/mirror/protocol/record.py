@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one node of a mirror must remember over a crash, and the format of the file that holds it.
+"""What one node of a mirror must still know after a crash, and the format of the file that holds it.
 
 The file has two slots of 4 KiB, written in turn. An interrupted write damages only its own slot, so after a crash the
 node reads either the new record or the previous record. The previous record is safe to use, because the node acts on a

@@ -97,7 +97,7 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
 
 
 def on_uptodate(state: MirrorState, now_ns: int, message: UpToDate) -> None:
-    """The peer may be promoted from now on. The activity log no longer covers the differences to any older copy."""
+    """The peer may be promoted from now on. Drop all bases (rule 9 in `core`): no older copy is left."""
     if state.peer_sync not in {PeerSync.CONFIRMING, PeerSync.SYNCED}:
         return
     if message.generation != state.record.generation:

@@ -77,7 +77,7 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned",
     (ANY, MirrorPhase.STOPPED): "stop (a primary resigns or steps down first)",
 }
-"""`MirrorState.phase`. The simulator in `tests/sim/mirror` holds the core to this table and to the next."""
+"""`MirrorState.phase`. The simulator in `tests/sim/mirror` fails if the core makes any other transition."""
 
 
 class PeerSync(StrEnum):
@@ -105,7 +105,7 @@ PEER_SYNC_TRANSITIONS: Transitions = {
     (PeerSync.SYNCED, PeerSync.CONFIRMING): "a new generation, or the register has lost this one",
     (ANY, PeerSync.NONE): "peer lost, or this node is primary no more",
 }
-"""`MirrorState.peer_sync`."""
+"""`MirrorState.peer_sync`. The simulator checks this table, too."""
 
 
 @dataclass(slots=True, eq=False)
@@ -133,13 +133,13 @@ class MirrorState:
     """This node's last `Hello` over this connection."""
     split_brain: bool = False
     handed_over: bool = False
-    """This node told the peer to take over, and the peer has not shown how that ended."""
+    """This node told the peer to take over, and has not heard yet whether the peer became primary."""
     is_full: bool = False
     """The disk of this copy has no room left."""
     lost_when_full: bool = False
     """When this primary lost a peer in sync, its own disk was full, too."""
     disk_failed: bool = False
-    """This copy may lack writes, because its disk failed. This node resyncs the peer only by an order."""
+    """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
     missed_no_writes: bool = False
     """This node knows of no writes that it has missed.
 

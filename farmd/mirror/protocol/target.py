@@ -78,7 +78,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 
 
 def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
-    """This copy is whole: a resync had not changed it, or the agent took it back to its last whole state.
+    """This copy is whole: a resync had not changed it yet, or the agent has restored it from its snapshot.
 
     The peer's copy is a later state of this copy, so the peer lacks nothing that this node has.
     """

@@ -25,7 +25,7 @@ from farmd.base.errors import BadRequest, FarmError, PeerError
 
 
 class PassMode(IntEnum):
-    """Make the target equal, only name what differs, or only count it. The numbers are those of `api.h`."""
+    """SYNC makes the target equal. VERIFY names what differs. DIFF counts what a sync would send. As in `api.h`."""
 
     SYNC = 0
     VERIFY = 1
@@ -85,7 +85,7 @@ class Options:
     from_disk: bool = False
     """Read contents past the page cache, which also shows data that the disk failed to write."""
     before: Path | None = None
-    """A file that the target empties, durably, before it changes anything. It need not exist."""
+    """The target empties this file, durably, before its first change (`CopySnapshot.before`). It need not exist."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,7 @@ class ChecksumPass(ChecksumRun):
         self.found: tuple[Difference, ...] = ()
         """The first findings, once `run` has ended."""
         self.more = False
-        """There were more than these."""
+        """The pass had more findings than `found` holds."""
 
     def run(self, sock: socket.socket, *, source: bool, keys: Keys | None, peer: str) -> PassProgress:
         """Run the pass to its end, and close `sock`. Blocks until then, or until `stop`. Raises FarmError."""

@@ -22,7 +22,7 @@ from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, Fram
 
 _ASK_BYTES = 64 << 20
 _ASKS = 4
-"""Most requests for digests that may be unanswered.
+"""At most this many requests for digests may be unanswered.
 
 The answers to this many requests fit into any socket buffer. With more: 1. the target blocks while it sends answers;
 2. the primary blocks while it sends data, and neither node reads.
@@ -32,7 +32,7 @@ _ZEROS = bytes(CHUNK_BYTES)
 
 @dataclass(slots=True)
 class _Ask:
-    """A question to the target for digests of these ranges. `fd`, `st`: the primary's own file, with its `holes`."""
+    """A request for the target's digests of `ranges`. `fd`, `st` and `holes` describe the primary's own file."""
 
     path: bytes
     fd: int

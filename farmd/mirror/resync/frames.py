@@ -39,7 +39,7 @@ class Op(IntEnum):
     REMOVE = 2
     """There is nothing at this path."""
     FOLDER = 3
-    """This path is a directory. `names`, if given: all names in it. `expected`: if it is not there, report it."""
+    """This path is a directory. `names`, if given: all names in it. `expected`: the target must have it."""
     SPECIAL = 4
     """A symlink, FIFO, socket or device."""
     SMALL = 5
@@ -57,7 +57,7 @@ class Op(IntEnum):
     META = 12
     """Attributes of a directory. Sent last, because changes in the directory move its time."""
     SYNC = 13
-    """Answer with the paths that were not as expected. `durable`: sync the disk before."""
+    """Answer with the paths at which an expected file was missing. `durable`: sync the disk first."""
     ANSWER = 14
     """Target: the answer to ASK or SYNC. From the primary: the resync is over."""
     NAMES = 16

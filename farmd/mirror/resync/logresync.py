@@ -26,7 +26,7 @@ from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 _QUICK_S = 0.25
 """If a round takes less than this many seconds, the last one follows."""
 _FEW_BYTES, _FEW_ZONES = 32 << 20, 1024
-"""If no more than this differs, there is only the last round."""
+"""If no more than this differs, the resync freezes changes at once and makes its last round."""
 _SYNC_BYTES = 512 << 20
 """After a round that sent more than this, both disks are synced, so that another resync need not send it again."""
 
@@ -215,7 +215,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 if zone.kind is ZoneKind.WHOLE:
                     paths.add(found.path)
                 elif not stat.S_ISREG(found.st.st_mode):
-                    # Of a directory only the attributes; of a symlink or device, all of it.
+                    # For a directory, ask for the directory without its subtrees. Ask for all of a symlink or device.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])

@@ -29,7 +29,7 @@ SMOOTHING = 0.5
 LEARNING = 0.2
 """Weight of a new sample in the usual latency, if the sample is faster."""
 LOW = 4
-"""A rate counts as low up to this many times the floor. That leaves room for the rate to double in idle moments."""
+"""A rate counts as low up to this many times the floor. So a rate that doubles in an idle moment is still low."""
 LEARN_AFTER = 8
 """After this many samples at a low rate the queues have drained, so later samples show the usual latency."""
 SETTLE = 1
@@ -58,7 +58,10 @@ class Latency:
     now_ns: float | None = None
 
     def sampled(self, ns: float | None, *, learns: bool) -> Latency:
-        """Add a sample: the mean since the last one. `learns`: the resync is slow enough now to show what is usual."""
+        """Add a sample: the mean since the last one.
+
+        `learns`: the resync is so slow that the sample counts as usual.
+        """
         if ns is None:
             return replace(self, now_ns=None)
         now = ns if self.now_ns is None else self.now_ns + SMOOTHING * (ns - self.now_ns)

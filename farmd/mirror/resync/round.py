@@ -41,9 +41,9 @@ class RoundWork:
     folders: set[bytes] = field(default_factory=set)
     files: dict[bytes, list[Range]] = field(default_factory=dict)
     nameless: set[bytes] = field(default_factory=set)
-    """Handles of files of which not all names are known."""
+    """Handles of files that have more names than the resync knows."""
     kept: set[bytes] = field(default_factory=set)
-    """Those of `paths` that the log did not name. The target should have the file there, with most of its contents."""
+    """Paths in `paths` that have not changed. The target should have the file there, with most of its contents."""
 
     @property
     def empty(self) -> bool:

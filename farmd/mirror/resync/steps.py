@@ -20,9 +20,9 @@ from farmd.mirror.resync.frames import LogWrong
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12
-"""Most rounds while applications write."""
+"""At most this many rounds run while applications write."""
 _LAST_ROUNDS = 4
-"""Most rounds with changes frozen. The first is enough, unless it finds a file with unknown names."""
+"""At most this many rounds run with changes frozen. One is enough, unless it finds a file with unknown names."""
 
 
 class ResyncStep(StrEnum):
