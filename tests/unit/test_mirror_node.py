@@ -318,7 +318,7 @@ def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
         agent.resync.running = resync = RunningWork("resync")
-        with pytest.raises(KernelError, match="a resync goes on"):
+        with pytest.raises(KernelError, match="a resync is running"):
             await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
         assert agent.resync.running is resync
 

@@ -136,7 +136,7 @@ class MirrorPeer:
             except PeerError as error:
                 self.trouble = str(error)
             except ssl.SSLError as error:
-                step = "See that the keys of both nodes are of one `farmctl mirror keygen`"
+                step = "See that both nodes have keys from the same run of `farmctl mirror keygen`"
                 self.trouble = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
                 cause = f"it does not take this node's connection ({str(error) or 'it does not say why'})"

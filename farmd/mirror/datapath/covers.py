@@ -174,7 +174,7 @@ def _moved(table: MountTable, path: Path) -> Refused:
     if here:
         over = table.hidden_by(here[-1]) or path
         cause = f"something else was mounted over {over}, so what programs write there is not replicated"
-        step = f"Stop them, save what they wrote there, and run `umount {over}`. What lies below it is unchanged"
+        step = f"Stop those programs, save what they wrote, and run `umount {over}`. The copy below is unchanged"
     elif own:
         cause = f"a folder above it was renamed, and it is at {own[-1].path} now"
         step = "Give that folder its old name again (`mv -T`); first move away whatever has that name now"

@@ -98,8 +98,8 @@ def _read(path: Path) -> list[DirectoryIdentity]:
 def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:
     cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
     step = (
-        f"Mount or bring back that one. If it is lost, run `farmctl mirror remove {folder.name}` here: a module's"
-        " mirror begins anew by itself then. Create any other one again with --id, and start it"
+        f"Mount or restore the original. If it is lost, run `farmctl mirror remove {folder.name}` here: a module's"
+        " mirror begins anew by itself then. Any other mirror must be created again with --id, and started"
     )
     return Refused(directory, cause, step)
 

@@ -216,7 +216,7 @@ class MirrorFileSystem:
         """Handles (`beneath.pack`) of files that have a name, but none that the data path knows."""
         room = self._ffi.new("struct mirror_handle[]", _NAMELESS)
         count = self._lib.mirror_nameless(self._fs, room, _NAMELESS)
-        self._check(count, "files without a known name", "See the memory of this server.")
+        self._check(count, "files without a known name", "See that this server has free memory.")
         return {self._handle(each) for each in room[0:count]}
 
     def look_up(self, path: bytes) -> None:
@@ -329,7 +329,7 @@ class Tls:
             raise KernelError(
                 "the connection to the peer",
                 cause,
-                "Both nodes need keys of one `farmctl mirror keygen`; a module's mirror gets them from farmd",
+                "Both nodes need keys from the same `farmctl mirror keygen`; a module's mirror gets them from farmd",
             )
 
         def free(handle: Any) -> None:

@@ -102,7 +102,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
-        cause = f"{others[0].name} is beside it in the directory, and nothing says which of them counts"
+        cause = f"{others[0].name} is beside it in the directory, and farmd cannot tell which has the right data"
         raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
@@ -119,7 +119,7 @@ def _check_room(source: Path, target: Path) -> None:
     needed = int(_SPARE * 512 * sum({about.st_ino: about.st_blocks for about in found}.values()))
     disk = os.statvfs(target)
     if (room := disk.f_bavail * disk.f_frsize) < needed:
-        cause = f"its files need {in_bytes(needed)}, and where they shall be copied to only {in_bytes(room)} are free"
+        cause = f"its files need {in_bytes(needed)}, but their destination has only {in_bytes(room)} free"
         raise Refused("the image", cause, "Make room on the disk for a second copy, or choose a larger image")
 
 

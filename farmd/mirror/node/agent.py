@@ -395,7 +395,7 @@ class Agent:
 
     def _task_failed(self, error: BaseException) -> None:
         _log.error("a task failed", exc_info=error)
-        self.post(on.LocalFailure(f"a fault of farmd: {error!r}"))
+        self.post(on.LocalFailure(f"a defect in farmd: {error!r}"))
 
 
 def _settings(config: MirrorConfig) -> MirrorSettings:

@@ -180,7 +180,7 @@ class AgentCalls:
         config = self._agent.config
         if not self._agent.primary.is_mounted:
             return
-        step = "Stop them first; with --force their files end with errors"
+        step = "Stop them first; with --force they get errors on their open files"
         for path in config.paths:
             if found := users(path):
                 raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)

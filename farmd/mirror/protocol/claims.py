@@ -166,7 +166,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     elif is_log:
         step_down(state, text)
     elif not state.disk_failed:
-        state.tell(News.DISK_FAILED, f"{text}. This node serves on, for {state.peer_name} is not in sync", cause=cause)
+        state.tell(News.DISK_FAILED, f"{text}. This node stays primary: {state.peer_name} is not in sync", cause=cause)
     state.disk_failed = True
 
 

@@ -17,7 +17,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
         return Refused(
             "promote",
             "the arbiter knows nothing of this mirror yet, as after a change of the store",
-            "Choose the server that was primary last; only if that is lost for good, this one",
+            "Promote the server that was primary last. If that is this one, or the other is lost for good",
             Accept.STALE.word,
         )
     if mine.epoch > held.epoch:
@@ -59,7 +59,7 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     kept = "; its last whole state is kept" if order.has_whole_state else ""
     return Refused(
         "promote",
-        f"this copy is half-synced: {state.why_half_synced}, so its files are a mixture of two times{kept}",
+        f"this copy is half-synced: {state.why_half_synced}, so its files are a mixture of old and new{kept}",
         f"Start {state.peer_name} and let the resync end; only if it is lost for good",
         (Accept.STALE if order.has_whole_state else Accept.INCONSISTENT).word,
     )
@@ -71,7 +71,7 @@ def blank(state: MirrorState) -> Refused:
         return Refused(
             "promote",
             "nobody has said yet whose files count: both copies are new",
-            "Promote the server with the right files, of which the other one gets a copy",
+            "Promote the server with the right files, which the other server then copies",
             Accept.FIRST.word,
         )
     return Refused(
@@ -95,7 +95,7 @@ def peer_serves(state: MirrorState) -> Refused:
     """The peer is primary and connected."""
     step = "Use swap: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
-        step = "When both are in sync, use swap there; to lose what this copy lacks, demote it there first."
+        step = "Wait until both are in sync, then swap there. Or demote it there, and lose what this copy lacks."
     return Refused("promote", f"{state.peer_name} is primary", step)
 
 
@@ -103,7 +103,7 @@ def handed_over(state: MirrorState) -> Refused:
     """The peer was told to take over and has not answered yet."""
     return Refused(
         "promote",
-        f"{state.peer_name} was told to take over, and is about to",
+        f"{state.peer_name} was told to take over, and has not answered yet",
         f"Wait a moment; if it does not, stop {state.peer_name} first, or accept the loss",
         Accept.STALE.word,
     )

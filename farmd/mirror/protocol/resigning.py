@@ -25,7 +25,7 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
 def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
     if state.resign_order is not None and state.resign_order is not order:
-        state.refuse(order, refusals.wrong_role("demote", "resigning already", "Wait until it has."))
+        state.refuse(order, refusals.wrong_role("demote", "resigning already", "Wait until it has resigned."))
     elif state.phase is not MirrorPhase.PRIMARY:
         state.refuse(order, refusals.wrong_role("demote", str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:

@@ -63,7 +63,7 @@ def _why(state: MirrorState) -> str:
     if not state.record.uptodate:
         return "this copy holds nothing of the mirror yet"
     if state.session is None:
-        return f"not known: {peer} is not connected; this copy is whole as of its generation"
+        return f"not known: {peer} is not connected; this copy is whole, but may be old"
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
     return "nobody is primary"
@@ -78,7 +78,7 @@ def _why_primary(state: MirrorState) -> str:
     if state.peer_sync is PeerSync.NONE and (cause := why_no_resync(state)):
         return cause
     if state.peer_sync is PeerSync.NONE:
-        return f"serving alone; {peer} is not connected or waits"
+        return f"serving alone; {peer} is not connected, or its resync has not begun"
     if state.peer_sync is PeerSync.SENT:
         return f"{peer} has everything, and the arbiter has not answered"
     return f"{peer} is being brought up to date"

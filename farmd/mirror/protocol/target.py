@@ -96,7 +96,7 @@ def on_touched(state: MirrorState, path: str) -> None:
 
     A node without a primary may hold the only copy of the data, so it may still be promoted.
     """
-    text = f"{path} was uncovered by somebody, and the copy could be written: everything is compared"
+    text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.tell(News.MOUNTED_AGAIN, text, path=path)
     if state.phase is MirrorPhase.SECONDARY:
         state.persist(uptodate=False)

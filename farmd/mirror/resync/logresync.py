@@ -131,7 +131,7 @@ class LogResync:
         self._link.flush()
         op, meta, _ = self._link.receive()
         if op is not Op.BITMAP:
-            raise PeerError("the peer", "it did not say what it has", "See that both run the same farmd")
+            raise PeerError("the peer", "it did not send its activity log", "See that both run the same farmd")
         if meta.get("everything"):
             raise LogWrong("the target's log", "it says that anything may differ", "Everything is compared")
         with FieldsOf("a list of its log"):

@@ -111,7 +111,7 @@ class Controller:
         if changes_ns is None and syncs_ns is None:
             rate, why = self.rate_bytes_s * RISE_IDLE, "nobody writes"
         elif times == math.inf:
-            rate, why = 0.0, "finding out what writes take without it"
+            rate, why = 0.0, "measuring how long writes take without it"
         elif times > self.pace.slowdown:
             fall = min(max((self.pace.slowdown - 1) / (times - 1), MOST_FALL), LEAST_FALL)
             rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without it"

@@ -124,7 +124,7 @@ class RoundSender:
         """The target lacks the file that it should have at `path`."""
         if self._frozen:
             shown = path.decode(errors="backslashreplace")
-            cause = "by the log the peer has this file already, but the peer lacks it"
+            cause = "the log says that the peer has this file, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
         self.left.paths.add(path)
 

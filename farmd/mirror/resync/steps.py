@@ -115,6 +115,6 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
     if progress.has_overflowed():
-        raise LogWrong("the activity log", "it outgrew its bound", "Everything is compared")
+        raise LogWrong("the activity log", "it has overflowed", "Everything is compared")
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED
