@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// The target: the side that is made equal. A *sync* changes its tree; a *comparison* only reports what differs. It
-// leads the run: compares directories by digest, asks for the lists of those that differ, then for the blocks of files
-// that may differ. One thread takes the source's answers and writes to the tree. Other threads read and hash.
+// The target: the side that is made equal. A *sync* changes its tree; a *comparison* only reports what differs. The
+// target leads the run: compares directories by digest, asks for the lists of those that differ, then for the blocks of
+// files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and hash.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -72,7 +72,7 @@ struct target {
 	pthread_mutex_t lock;	// guards `todo`
 	struct todo todo, again;
 	unsigned int round;
-	struct hashset made;		   // directories that this run made: they are not reported as different as well
+	struct hashset made;		   // directories that this run made; their metadata are not reported
 	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
 	struct slot slots[WINDOW];
 	unsigned int busy;
