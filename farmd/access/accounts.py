@@ -14,6 +14,8 @@ from farmd.model.callers import AccessRole
 TOKEN = "sha256:"
 """How the secret of a program begins."""
 _NAME = re.compile(r"[a-z0-9][a-z0-9._@-]{0,63}")
+_REMOVAL = 1_000_000_000
+"""A removal raises the revision to the next multiple of this. So it outranks all changes that did not know of it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +27,7 @@ class Account:
     secret: str = field(repr=False)
     """The hash of its password or token: see `secrets`."""
     revision: int
-    """Counts its changes."""
+    """Counts its changes; a removal counts for more than all others together."""
 
     @property
     def is_there(self) -> bool:
@@ -59,12 +61,12 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NotFound(f"user {name}", "there is none", "See `farmctl user list`")
-    gone = replace(old, role=AccessRole.NOBODY, secret="", revision=old.revision + 1)
+    gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.revision // _REMOVAL + 1) * _REMOVAL)
     return _kept_admin(accounts, dict(accounts) | {name: gone})
 
 
 def merged(ours: Accounts, theirs: Accounts) -> dict[str, Account]:
-    """Both lists merged: of each account, the version with more changes. Ties break alike on all nodes."""
+    """Both lists merged: of each account, the version with the higher revision. Ties break alike on all nodes."""
 
     def newest(name: str) -> Account:
         found = [accounts[name] for accounts in (ours, theirs) if name in accounts]

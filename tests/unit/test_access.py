@@ -119,6 +119,18 @@ def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> Non
     assert accounts.parse(accounts.render(both)) == both
 
 
+def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> None:
+    here = {"old": Account("old", AccessRole.MONITOR, "x", 1)}
+    for _ in range(2):  # An account that was added anew is removed for good, too.
+        gone, cut_off = accounts.removed(here, "old"), here
+        for secret in "abc":
+            cut_off = accounts.changed(cut_off, "old", AccessRole.CONTROL, secret)
+        assert accounts.merged(gone, cut_off) == accounts.merged(cut_off, gone) == gone
+
+        here = accounts.changed(gone, "old", AccessRole.MONITOR, "new")
+        assert accounts.merged(gone, here) == accounts.merged(cut_off, here) == here
+
+
 def test_the_last_admin_stays() -> None:
     start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
 
