@@ -159,7 +159,7 @@ class DaemonBackend(ServerBackend):
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id
-        problems = (*_full_disk(self._config.state_dir), *self._problems)
+        problems = (*_full_disk(self._config.state_dir), *self._problems, *self.departure.problems())
         return LocalFacts(self._filters(), problems, current, newest)
 
     def _filters(self) -> tuple[FilterData, ...]:

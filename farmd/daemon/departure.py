@@ -4,17 +4,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+import math
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic
 
 from farmd.base.clock import boot_ns
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.part import TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
+from farmd.model.answers import ProblemData
 from farmd.model.nodes import MemberState
 from farmd.modules.memory import boot_id
 
@@ -25,8 +27,8 @@ id and the deadline in CLOCK_BOOTTIME nanoseconds.
 """
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
-_HANDOVER_S = 20.0
-"""Seconds that a module gets to move to another node, even if the order was to leave at once."""
+_HANDOVER_NS = 20_000_000_000
+"""How long a module gets to move to another node, even if the order was to leave at once."""
 
 
 def mark_of(config: FarmConfig) -> Path:
@@ -63,7 +65,8 @@ class Departure:
         self._task: asyncio.Task[None] | None = None
         self._drained_by_us = False
         """The node was drained only for this departure, so it must not be drained when it comes back."""
-        self._until_ns = 0
+        self._until_ns = self._handed_over_ns = 0
+        """When the node leaves though it has connections, and when though it has a module that could move."""
         self._was_drained = False
         """A view has shown this node as drained since the order to leave."""
 
@@ -71,7 +74,10 @@ class Departure:
         """Drain for so many seconds at most, then leave. Returns at once."""
         if self._task is not None:
             self._task.cancel()
-        self._task = asyncio.create_task(self._go(within_s), name="departure")
+        self._until_ns = boot_ns() + round(within_s * 1e9)
+        self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
+        self._was_drained = False
+        self._task = asyncio.create_task(self._go(), name="departure")
 
     def go_on(self) -> None:
         """Resume a departure that a restart of farmd interrupted."""
@@ -79,19 +85,34 @@ class Departure:
             self._drained_by_us = True
             self.begin(rest_s)
 
-    async def _go(self, within_s: float) -> None:
-        until_s = monotonic() + within_s
-        self._until_ns = boot_ns() + round(within_s * 1e9)
-        handed_over_s = max(until_s, monotonic() + _HANDOVER_S)
-        self._was_drained = False
-        while monotonic() < (handed_over_s if self._movable() else until_s):
-            if await self._is_taken_back():
-                self._drained_by_us = False
-                self._mark.unlink(missing_ok=True)
-                self._tell("leave.failed", "this node stays in the farm, because `farmctl ready` has ended its drain")
-                return
-            if await self._is_free() and not self._movable():
-                break
+    def problems(self) -> Iterator[ProblemData]:
+        """For `status`: what a departure still waits for."""
+        if self._task is None or self._task.done() or (left_ns := self._left_ns()) <= 0:
+            return
+        name = self._config.me.name
+        when = "its modules have moved" if self._movable() else "its last connection ends"
+        yield ProblemData(
+            severity="warning",
+            text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
+            next_step=f"Wait, or keep it in the farm with `farmctl ready {name}`",
+            order="ready",
+        )
+
+    def _left_ns(self) -> int:
+        return (self._handed_over_ns if self._movable() else self._until_ns) - boot_ns()
+
+    async def _go(self) -> None:
+        while self._left_ns() > 0:
+            with suppress(FarmError):  # The engine died; the supervisor replaces it.
+                report = await self._engine.report()
+                if self._is_taken_back(report):
+                    self._drained_by_us = False
+                    self._mark.unlink(missing_ok=True)
+                    text = "this node stays in the farm, because `farmctl ready` has ended its drain"
+                    self._tell("leave.failed", text)
+                    return
+                if await self._is_free(report) and not self._movable():
+                    break
             await asyncio.sleep(_LOOK_S)
         self._engine.leaving = True
         try:
@@ -101,30 +122,24 @@ class Departure:
             self._engine.leaving = False
             self._tell("leave.failed", str(error))
 
-    async def _is_taken_back(self) -> bool:
+    def _is_taken_back(self, report: EngineReport) -> bool:
         """Whether a person has ended the drain, on any node."""
-        with suppress(FarmError):
-            view = (await self._engine.report()).view
-            if view is not None and self._me in view.members:
-                was_drained, self._was_drained = self._was_drained, self._me in view.drained
-                return was_drained and not self._was_drained
-        return False
+        if report.view is None or self._me not in report.view.members:
+            return False
+        was_drained, self._was_drained = self._was_drained, self._me in report.view.drained
+        return was_drained and not self._was_drained
 
-    async def _is_free(self) -> bool:
-        """Whether no connection is left here. Drains the node if it is not drained yet."""
-        try:
-            report = await self._engine.report()
-            if report.view is None or self._me not in report.view.members:
-                return True
-            if self._me not in report.view.drained:
-                others = report.view.members - {self._me}
-                if others and others <= report.view.drained:
-                    return True  # The drained nodes serve once this node has left. While it drained, no node would.
-                self._drained_by_us = True
-                with suppress(OSError):
-                    await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}".encode())
-                await self._engine.ask("request", kind="drain", member=self._me)
-                return False
-        except FarmError:
-            return False  # The engine died; the supervisor replaces it.
-        return any(peer.id == self._me and peer.state is MemberState.DRAINED for peer in report.peers)
+    async def _is_free(self, report: EngineReport) -> bool:
+        """Whether no connection is left here. Drains the node if it is not drained yet. Raises FarmError."""
+        if report.view is None or self._me not in report.view.members:
+            return True
+        if self._me in report.view.drained:
+            return any(peer.id == self._me and peer.state is MemberState.DRAINED for peer in report.peers)
+        others = report.view.members - {self._me}
+        if others and others <= report.view.drained:
+            return True  # The drained nodes serve once this node has left. While it drained, no node would.
+        self._drained_by_us = True
+        with suppress(OSError):
+            await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}".encode())
+        await self._engine.ask("request", kind="drain", member=self._me)
+        return False

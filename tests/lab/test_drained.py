@@ -58,6 +58,8 @@ def test_a_node_that_leaves_waits_for_its_connections(make_farm: MakeFarm) -> No
         since = connections.tally().since(before)
         assert since.whole, since
         assert since.open_by_node["node2"] == before.open_by_node["node2"] > 0
+        said = [problem["text"] for problem in farm.status("node2")["problems"]]
+        assert any(text.startswith("node2 leaves the farm when its last connection ends") for text in said), said
     farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left", seconds=15)
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
     left = farm.lab.exec("node2", ["ip", "address"]).stdout

@@ -70,12 +70,8 @@ def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
     others_drained = seen({}, drained=frozenset({TWO, THREE}))
     refuse_dark_leave(FARM, others_drained)
 
-    class Engine:
-        async def report(self) -> EngineReport:
-            return others_drained
-
-    departure = Departure(cast(EngineSupervisor, Engine()), FARM, lambda *_: None)
-    assert asyncio.run(departure._is_free())
+    departure = Departure(cast(EngineSupervisor, None), FARM, lambda *_: None)
+    assert asyncio.run(departure._is_free(others_drained))
 
 
 def test_two_of_the_profile_available_part_in_peace() -> None:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -29,11 +30,13 @@ class ObedientEngine:
         self.said = farms.report(replace(farms.view(drained=frozenset({TWO})), weights=(SET, SET)))
         self.asked: list[str] = []
         self.leaving = False
+        self.reports = 0
 
     def goes_by_our_config(self, _: EngineReport) -> bool:
         return True
 
     async def report(self) -> EngineReport:
+        self.reports += 1
         return self.said
 
     async def ask(self, _: str, kind: str, **__: Any) -> None:
@@ -87,7 +90,7 @@ def test_a_node_that_was_to_leave_and_lost_its_power_is_not_drained_for_good(tmp
     config, engine = farms.config(tmp_path), ObedientEngine()
     config.state_dir.mkdir()
     supervisor = cast(EngineSupervisor, engine)
-    asyncio.run(Departure(supervisor, config, lambda *_: None)._is_free())
+    asyncio.run(Departure(supervisor, config, lambda *_: None)._is_free(engine.said))
     store = ConfigStore(config.state_dir)
     store.write_orders(farms.FILE, Orders(frozenset({TWO})))
     keeper = OrderKeeper(config, supervisor, store)
@@ -113,8 +116,31 @@ def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> 
         await engine.ask("request", "ready")
         assert departure._task is not None
         await departure._task
+        assert list(departure.problems()) == []
 
     asyncio.run(scene())
     assert engine.asked == ["drain", "ready"]
     assert told == ["leave.failed"]
     assert not mark_of(config).exists()
+
+
+def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tmp_path: Path) -> None:
+    config, engine = farms.config(tmp_path), ObedientEngine()
+    config.state_dir.mkdir()
+    modules: list[str] = []
+
+    async def scene() -> None:
+        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: modules)
+        departure.begin(10)
+        while not engine.asked:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        assert engine.reports == 1
+        (connections,) = departure.problems()
+        assert re.fullmatch(
+            r"node1 leaves .* its last connection ends, in (10|\d) s at the latest", connections["text"]
+        )
+        modules.append("job")
+        (moving,) = departure.problems()
+        assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving["text"])
+
+    asyncio.run(scene())
