@@ -10,18 +10,23 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from farmd.base.line import Line
-from farmd.cluster.engine.receiver import Budget
+from farmd.cluster.engine.engineconfig import Endpoints
+from farmd.cluster.engine.receiver import Budget, Receiver
 from farmd.cluster.engine.report import EngineReport, decode_report
 from farmd.cluster.engine.sourcefilter import accept_numbered
-from farmd.cluster.engine.wire import HEADER, MAGIC, Frame, cluster_id
+from farmd.cluster.engine.transport import Transport
+from farmd.cluster.engine.wire import HEADER, MAGIC, DropReason, Frame, cluster_id
+from farmd.cluster.protocol.messages import Fetch
 from farmd.config import farmfile
 from tests.unit.alone import write_farm
 from tests.unit.namespaces import Namespace
+from tests.unit.test_membership_wire import A, B, channel, meet, opened
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
@@ -106,6 +111,51 @@ def test_rubbish_from_a_members_address_takes_a_bounded_time(target: Target) -> 
     report = target.report()
     assert report.dropped["forged"] > 0
     assert any("without the cluster's key floods" in warning and PEER in warning for warning in report.warnings)
+
+
+async def warnings_after(folder: Path, *, copies: int, strange_before: bool = False) -> tuple[str, ...]:
+    """A peer's datagrams come in a rush, each of them for the second time."""
+    config = farmfile.load(write_farm(folder))
+    transport = Transport(config)
+    places = [Endpoints(config.port, {A: ("127.0.0.1",), B: ("127.0.0.2",)})]
+    transport.bind(places)
+    transport.send_to(places, (), frozenset())
+    ours, theirs = channel(A, 11), channel(B, 22)
+    meet(ours, theirs)
+    waiting: list[bytes] = []
+    with closing(transport), socket.socket(type=socket.SOCK_DGRAM) as peer:
+        peer.bind(("127.0.0.2", 0))
+        peer.connect(("127.0.0.1", config.port))
+
+        def send_more() -> None:
+            """Before each read, so that the socket neither runs dry nor overflows."""
+            for datagram in waiting[:64]:
+                peer.send(datagram)
+            del waiting[:64]
+
+        receiver = Receiver(transport, ours, str, send_more, lambda *_: None, lambda *_: None)
+        receiver.listen()
+        if strange_before:
+            peer.send(b"rubbish")
+            await asyncio.sleep(2.2)
+            assert ours.counters[DropReason.SHORT] == 1
+        waiting += [theirs.seal(Fetch()) for _ in range(copies)]
+        opened(ours, waiting[-1])
+        send_more()
+        async with asyncio.timeout(30):
+            while ours.counters[DropReason.DUPLICATE] < copies and not receiver.warnings():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        return receiver.warnings()
+
+
+@pytest.mark.parametrize("strange_before", [False, True])
+def test_what_peers_kept_while_a_cable_was_out_is_no_flood(tmp_path: Path, strange_before: bool) -> None:
+    assert asyncio.run(warnings_after(tmp_path, copies=2000, strange_before=strange_before)) == ()
+
+
+def test_copies_that_do_not_end_are_a_flood(tmp_path: Path) -> None:
+    (warning,) = asyncio.run(warnings_after(tmp_path, copies=6000))
+    assert "floods this server from the address 127.0.0.2" in warning
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

@@ -31,6 +31,11 @@ _SHARE = 4
 """One part in so many of the time may be spent on worthless datagrams."""
 _REMEMBER_NS = 10_000_000_000
 _SIEGE_NS = 1_000_000_000
+_BACKLOG = 2048
+"""So many copies may come in a rush without an attack. A peer's kernel keeps some hundred datagrams for a server that
+does not answer ARP, and sends them when the cable is back. Another network has brought them long before."""
+_QUIET_NS = 2 * _SIEGE_NS
+"""After this time without rubbish, the next rubbish is a new matter."""
 _NUMBERS_S = 0.01
 """For this long a siege lets a datagram's number in again. Its copies from other heartbeat networks come sooner."""
 _STRANGE = frozenset({DropReason.SHORT, DropReason.FOREIGN, DropReason.UNKNOWN_KEY, DropReason.FORGED})
@@ -82,6 +87,10 @@ class Receiver:
         """Each warning, and when there was last a reason for it."""
         self._stranger = ""
         """The address that rubbish came from last."""
+        self._copies = 0
+        """Datagrams in batches that had nothing new, since the last quiet time."""
+        self._rubbish_ns = 0
+        """When rubbish or such a batch came last."""
         self._siege: asyncio.TimerHandle | None = None
         self._siege_end_ns = 0
         self._numbers: set[int] = set()
@@ -102,6 +111,8 @@ class Receiver:
     def _read(self, own: socket.socket) -> None:
         self._begin()
         began_ns = boot_ns()
+        if began_ns - self._rubbish_ns > _QUIET_NS:
+            self._stranger, self._copies = "", 0
         count = worthless = 0
         for datagram, source in self._transport.receive(own, _BATCH):
             now_ns = boot_ns()
@@ -114,9 +125,11 @@ class Receiver:
             else:
                 worthless += 1
                 self._refuse(own, source, datagram, opened)
-        if worthless == _BATCH:  # Honest copies never fill a whole batch: this is a replay.
-            self._stranger = source[0]
         now_ns = boot_ns()
+        if worthless == _BATCH:
+            self._copies, self._rubbish_ns = self._copies + worthless, now_ns
+            if self._copies > _BACKLOG:  # Somebody replays datagrams.
+                self._stranger = source[0]
         if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / max(count, 1)):
             loop = asyncio.get_running_loop()
             loop.remove_reader(own)
@@ -149,7 +162,7 @@ class Receiver:
         if dropped.reply is not None:
             self._transport.reply(own, source, dropped.reply)
         if dropped.reason in _STRANGE:
-            self._stranger = source[0]
+            self._stranger, self._rubbish_ns = source[0], boot_ns()
         if dropped.reason is DropReason.OVERTAKEN:
             cause = "this server was restored from a snapshot, with its memory: its peers know what it will say"
             raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
