@@ -22,9 +22,11 @@ from typing import Any, NamedTuple
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut, error_of, writing
+from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
+from farmd.daemon.inforce import check_members, check_roll
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
@@ -157,6 +159,7 @@ class ConfigurationKeeper:
             asked = [one for one in before.members if one.id in {member.id for member in after.members}]
             if not alone:
                 check_members(before, after)
+                await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
             agreed = await self._get_locks(asked, after.me.id, old, new)
             try:
                 for _ in range(0 if alone else _TRIES):
@@ -234,13 +237,16 @@ class ConfigurationKeeper:
 
     async def _finish(self) -> None:
         async with self._one_at_a_time:
+            if await asyncio.to_thread(self.archive.newest) is None:
+                await asyncio.to_thread(self._begin)
             if not await asyncio.to_thread(self._install):
                 return
         self._reload()
 
     async def catch_up(self, others: Sequence[Member]) -> None:
         """Fetch what this server missed while it was away. A farmd that cannot start still does this."""
-        await asyncio.to_thread(self._begin)
+        with suppress(FarmError):  # The disk may be full; `watch` tries again.
+            await asyncio.to_thread(self._begin)
         await asyncio.gather(*map(self._fetch, others))
         await self.take_back_unconfirmed()
 
@@ -366,8 +372,9 @@ class ConfigurationKeeper:
         """Archive the present files as revision 0, so that edits can be found before any change was applied."""
         if self.newest().number == 0:
             zero = _revision_zero(self.here()[1])
-            self.archive.add(zero)
-            self.archive.set_installed(zero)  # Otherwise the next start would install it over an edit.
+            with writing("the archive of the configuration", "See `df`, then apply the change again"):
+                self.archive.set_installed(zero)  # First, or the next start might install it over an edit.
+                self.archive.add(zero)
 
     def _install(self) -> bool:
         """Install the files of the newest revision. Returns False if they were installed already."""
@@ -388,16 +395,6 @@ class ConfigurationKeeper:
         self._lock.release(new.rank)
         text = f"revision {new.number} of the configuration, by {new.made_by}: {new.why}"
         self._tell("configuration.changed", text, {"revision": new.number, "by": new.made_by})
-
-
-def check_members(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if the change removes so many voters that the remaining voters are no majority of the present ones."""
-    stay = {member.id for member in after.members}
-    gone = [member.name for member in before.members if member.id in before.voters - stay]
-    if gone and not has_majority(before.voters, stay):
-        cause = f"without {' and '.join(gone)} no majority of those who vote now is left to agree to that"
-        step = "Take one server after the other out with `farmctl remove`; add --alone if they are gone for good"
-        raise Refused("this change", cause, step)
 
 
 def _check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:

@@ -15,15 +15,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, Refused
 from farmd.base.line import Line, Message
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
+from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.host import interfaces
-from farmd.model.view import NO_CONFIG, ConfigId
+from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
+from farmd.revisions.changelock import has_majority
 
 
 @dataclass(slots=True)
@@ -85,6 +87,27 @@ def check_interfaces(edited: FarmConfig, now: FarmConfig) -> None:
     ]
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
+
+
+def check_members(before: FarmConfig, after: FarmConfig) -> None:
+    """Refused if the change removes so many voters that the remaining voters are no majority of the present ones."""
+    stay = {member.id for member in after.members}
+    gone = [member.name for member in before.members if member.id in before.voters - stay]
+    if gone and not has_majority(before.voters, stay):
+        cause = f"without {' and '.join(gone)} no majority of those who vote now is left to agree to that"
+        step = "Take one server after the other out with `farmctl remove`; add --alone if they are gone for good"
+        raise Refused("this change", cause, step)
+
+
+def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
+    """As `check_members`, for the roll on this disk: the voters of `before` may not be in force yet."""
+    stay, text = {member.id for member in after.members}, store.roll()
+    if text is not None and (roll := read_roll(text)).since > NO_BALLOT:
+        gone = [member.name for member in before.members if member.id in roll.voters - stay]
+        # A removed server never gets the new files. If it alone could change the view, they would never be in force.
+        if gone and not roll.quorum(stay):
+            cause = f"an earlier change of the voters has not ended, so the farm still needs {' and '.join(gone)}"
+            raise Refused("this change", cause, "Order it again when `farmctl status` shows the voters of farm.toml")
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:

@@ -26,11 +26,11 @@ from farmd.config.farmconfig import FarmConfig, ServerConfig
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.certificate import ServerCertificate
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.configuration import ConfigurationKeeper, check_members
+from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People

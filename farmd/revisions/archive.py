@@ -69,6 +69,7 @@ class RevisionArchive:
 
     def set_installed(self, revision: Revision) -> None:
         """Its files are in their place. Raises OSError."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(self._folder / "placed", revision.rank.digest.encode())
 
     def used(self) -> ClusterFiles | None:

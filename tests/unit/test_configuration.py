@@ -19,6 +19,8 @@ import pytest
 
 from farmd import __version__
 from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused
+from farmd.cluster.engine.configstore import ConfigStore
+from farmd.cluster.protocol.binary import roll_text
 from farmd.config import farmfile
 from farmd.config.configid import config_id
 from farmd.config.farmconfig import FarmConfig, Member
@@ -29,7 +31,9 @@ from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, Configurat
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
+from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
+from farmd.model.view import Ballot, Roll
 from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -670,6 +674,20 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
         api._wanted(Body({"remove": "node2"}), newest)
 
 
+def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cluster) -> None:
+    """farm.toml names three voters already."""
+    files = cluster.files("node0")
+    without = replace(files, farm_toml=files.farm_toml.replace(members(3), members(2)))
+    store = ConfigStore(cluster.keepers["node0"].farm_toml.with_name("state"))
+    roll = Roll(Ballot(7, NodeId(2), BootId(1)), (frozenset({NodeId(2)}),))
+    store.write_roll(roll_text(roll))
+    with pytest.raises(Refused, match="has not ended, so the farm still needs node2"):
+        asyncio.run(cluster.change("node0", without, "ops", "a test"))
+
+    store.write_roll(roll_text(replace(roll, lists=(frozenset(map(NodeId, range(3))),))))
+    assert asyncio.run(cluster.change("node0", without, "ops", "a test"))[0].number == 1
+
+
 def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ConfigurationKeeper) -> None:
     def add(_: Revision) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -687,6 +705,36 @@ def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_
     assert cluster.keepers["node0"].newest().number == 0
 
     assert asyncio.run(cluster.change("node0", files, "ops", "a test"))[1] == []
+
+
+def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.daemon.configuration._ASK_S", 0.01)
+    cluster = Cluster(tmp_path)
+    late = cluster.keepers["node2"]
+    cluster.away = {"node2"}
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    cluster.away = set()
+    with pytest.MonkeyPatch.context() as full:
+        fill_disk(full, late)
+        asyncio.run(cluster.catch_up())
+    assert late.unfit is not None
+    assert "No space left" in late.unfit[1]
+
+    async def watch_alone() -> None:
+        watching = asyncio.create_task(late.watch([]))
+        with pytest.MonkeyPatch.context() as full:
+            fill_disk(full, late)
+            await asyncio.sleep(0.1)
+        async with asyncio.timeout(10):
+            while late.archive.newest() is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        watching.cancel()
+
+    asyncio.run(watch_alone())
+    asyncio.run(late.catch_up(late.here()[0].members[:1]))
+    assert late.newest().number == 1
 
 
 def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
