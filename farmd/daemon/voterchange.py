@@ -37,14 +37,15 @@ def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None
     needs = " and of ".join(f"({_names(config, voters)})" for voters in roll.lists)
     text = f"the voters of farm.toml are not in force: the farm still needs a majority of {needs}"
     away = config.voters & {peer.id for peer in report.peers if peer.state in SILENT}
-    if report.voters.writing:
-        names = _names(config, report.voters.writing)
-        text += f", because the disk of {names} has not taken the new list"
-        step = f"Make room on {names}, or mend what `farmctl status` says there. Switch no server off until then"
+    if report.voters.late:
+        # Only that server knows why: its disk may be full, but its farmd may also be slow to start.
+        names = _names(config, report.voters.late)
+        text += f", because the new list has not been written on {names}"
+        step = f"Mend what `farmctl status` and `farmctl events` say on {names}. Switch no server off until then"
     elif 2 * len(away) >= len(config.voters):
         return ProblemData(severity="warning", text=text, next_step=f"Bring {_names(config, away)} back")
     else:
-        step = "See `farmctl status` on each server: a disk may be full. Switch no server off until this has ended"
+        step = "If this lasts, see `farmctl status` on each server. Switch no server off until it has ended"
     return ProblemData(severity="error", text=text, next_step=step)
 
 

@@ -442,22 +442,59 @@ def test_a_farm_comes_back_whose_majority_restarted_with_the_next_roll() -> None
     assert world.served() == 1
 
 
-def test_every_node_knows_whose_disk_holds_a_change_of_the_voters_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_node_knows_who_holds_a_change_of_the_voters_up(monkeypatch: pytest.MonkeyPatch) -> None:
     world = formed(Farm(3))
-    written, until_ns = world.written, world.now_ns + 4 * SECOND
+    written, until_ns = world.written, world.now_ns + 7 * SECOND
 
     def late(host: Host, node: Node, roll: Roll) -> None:
         written(host, node, roll) if host.id != 2 else world.at(max(until_ns, world.now_ns), written, host, node, roll)
 
     monkeypatch.setattr(world, "written", late)
     roll_out(world, voters=names(0))
-    wait(world, 3 * SECOND)
+    wait(world, 6 * SECOND)
     for name, host in world.hosts.items():
         voters = status(world, name).voters
-        assert (voters.roll.lists, voters.writing) == ((names(0, 1, 2),), names(2))
+        assert (voters.roll.lists, voters.late) == ((names(0, 1, 2),), names(2))
         assert voters.differs_since_ns is not None
-        assert 2 * SECOND < host.clock.local(world.now_ns) - voters.differs_since_ns < 4 * SECOND
+        assert 5 * SECOND < host.clock.local(world.now_ns) - voters.differs_since_ns < 7 * SECOND
     wait(world, 3 * SECOND)
     for name in world.hosts:
         voters = status(world, name).voters
-        assert (voters.roll.lists, voters.writing, voters.differs_since_ns) == ((names(0),), names(), None)
+        assert (voters.roll.lists, voters.late, voters.differs_since_ns) == ((names(0),), names(), None)
+
+
+def test_a_node_that_was_asked_just_now_is_not_late_however_long_the_change_has_taken(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One node takes 4 s for each of the two rolls."""
+    world = formed(Farm(3))
+    written = world.written
+
+    def slow(host: Host, node: Node, roll: Roll) -> None:
+        world.at(world.now_ns + 4 * SECOND * (host.id == 2), written, host, node, roll)
+
+    monkeypatch.setattr(world, "written", slow)
+    roll_out(world, voters=names(0))
+    for _ in range(20):
+        wait(world, 500 * MS)
+        assert [status(world, name).voters.late for name in world.hosts] == [names()] * 3
+    assert world.whole()
+
+
+@pytest.mark.parametrize(("informed", "members"), [(names(1, 2, 3), names(1, 2, 3)), (names(1, 2), names(0))])
+def test_a_removed_server_that_runs_on_keeps_no_majority_out(informed: Names, members: Names) -> None:
+    """Power fails before its removal is in force. It is back first, and begins alone with the file that it has."""
+    world = formed(Farm(4))
+    for name in world.hosts:
+        world.power_off(name)
+    for number, nodes in ((2, names(1, 2, 3)), (3, names(1, 2, 3)), (4, informed)):
+        world.file = replace(world.file, id=ConfigId(number), nodes=names(1, 2, 3), voters=names(1, 2, 3))
+        for name in nodes:
+            world.give(name, world.settings(name))
+    world.boot(NodeId(0))
+    wait(world, 2 * SECOND)
+    for name in world.hosts:
+        world.boot(name)
+    wait(world, 10 * SECOND)
+    assert (status(world, 1).view.members, world.served()) == (members, 1)
+    assert world.whole() == (members == informed)

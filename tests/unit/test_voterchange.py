@@ -25,12 +25,12 @@ from tests.unit import farms
 NOW_NS = 10**12 - 4 * 10**8
 
 
-def report(*lists: set[int], writing: tuple[int, ...] = (), for_s: int = 6, away: tuple[int, ...] = ()) -> EngineReport:
+def report(*lists: set[int], late: tuple[int, ...] = (), for_s: int = 6, away: tuple[int, ...] = ()) -> EngineReport:
     """Of a farm whose farm.toml wants the voters 0, 1 and 2."""
     told = farms.report(farms.view())
     roll = Roll(farms.view().ballot, tuple(frozenset(map(NodeId, voters)) for voters in lists))
     peers = tuple(replace(peer, state=MemberState.FAILED) if peer.id in away else peer for peer in told.peers)
-    return replace(told, peers=peers, voters=RollStatus(roll, NOW_NS - for_s * 10**9, frozenset(map(NodeId, writing))))
+    return replace(told, peers=peers, voters=RollStatus(roll, NOW_NS - for_s * 10**9, frozenset(map(NodeId, late))))
 
 
 def shown(told: EngineReport) -> FarmStatus:
@@ -39,17 +39,24 @@ def shown(told: EngineReport) -> FarmStatus:
     return farm_status(farms.config(), told, NOW_NS, LocalFacts(()))
 
 
-def test_status_shows_the_voters_in_force_at_once_and_the_disk_after_some_seconds() -> None:
-    early, late = (shown(report({0}, writing=(2,), for_s=for_s)) for for_s in (1, 6))
+def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some_seconds() -> None:
+    early, late = (shown(report({0}, late=(2,), for_s=for_s)) for for_s in (1, 6))
 
     assert [member["voter"] for member in early["members"]] == [True, False, False]
     assert "voters    node1 (a change has not ended)" in _facts(early, "2026-12-24T12:00:00.000Z")
     assert unhealthy(early) == []
     assert unhealthy(late) == [
         "the voters of farm.toml are not in force: the farm still needs a majority of (node1), "
-        "because the disk of node3 has not taken the new list"
+        "because the new list has not been written on node3"
     ]
-    assert late["problems"][0]["next_step"].startswith("Make room on node3")
+    assert late["problems"][0]["next_step"].startswith("Mend what `farmctl status` and `farmctl events` say on node3")
+
+
+@pytest.mark.parametrize("late", [(), (2,)])
+def test_a_slow_change_alone_blames_no_disk(late: tuple[int, ...]) -> None:
+    (problem,) = shown(report({0}, late=late))["problems"]
+
+    assert "disk" not in problem["text"] + problem["next_step"]
 
 
 def test_a_removed_server_that_still_votes_is_a_problem() -> None:
@@ -89,8 +96,8 @@ def apply(monkeypatch: pytest.MonkeyPatch, *statuses: FarmStatus) -> None:
 def test_apply_says_in_force_only_when_the_voters_are(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    stuck = shown(report({0}, writing=(2,), for_s=0))
-    with pytest.raises(TimedOut, match=r"use revision 2, but .* the disk of node3 .* Make room on node3"):
+    stuck = shown(report({0}, late=(2,), for_s=0))
+    with pytest.raises(TimedOut, match=r"use revision 2, but .* not been written on node3.* say on node3"):
         apply(monkeypatch, stuck)
     assert "in force" not in capsys.readouterr().out
 

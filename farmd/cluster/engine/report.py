@@ -158,7 +158,7 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
 def _encode_voters(voters: RollStatus) -> list[Any] | None:
     if voters.roll == NO_ROLL:
         return None
-    return [roll_text(voters.roll), voters.differs_since_ns, sorted(voters.writing)]
+    return [roll_text(voters.roll), voters.differs_since_ns, sorted(voters.late)]
 
 
 def _decode_voters(data: list[Any] | None) -> RollStatus:

@@ -199,8 +199,8 @@ class RollStatus:
     """That of the adopted view; before the first view, that on the disk."""
     differs_since_ns: int | None = None
     """Since when `roll` is not what the configuration wants; None while it is."""
-    writing: frozenset[NodeId] = frozenset()
-    """Live nodes that wait for their disks to take a roll."""
+    late: frozenset[NodeId] = frozenset()
+    """Live nodes that were asked to write a roll longer ago than usual, and have not written it."""
 
 
 @dataclass(frozen=True, slots=True)

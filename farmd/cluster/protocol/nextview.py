@@ -118,7 +118,7 @@ def _by_name(state: State, config_id: ConfigId, idle: Hindered) -> Hindered:
 def _config_id(state: State, now_ns: int, members: frozenset[NodeId]) -> ConfigId:
     """The next configuration: the newest if all members want it; else the one in force; else what most nodes have."""
     now, newest = state.view.config_id, state.newest
-    if members and newest != now and state.ready(newest):
+    if (members and newest != now and state.ready(newest)) or state.outvotes(now_ns):
         return newest
     if members and now in state.configs:
         return now

@@ -247,7 +247,7 @@ class State:
 
     def waits_outside(self, now_ns: int) -> bool:
         """Other nodes serve and lead the farm without this node. It must not propose itself in before its hold-down."""
-        if not self.is_node or self.leaving or self.lease.deadline_ns > now_ns:
+        if not self.is_node or self.leaving or self.lease.deadline_ns > now_ns or self.outvotes(now_ns):
             return False
         return any(
             peer.last is not None
@@ -353,12 +353,25 @@ class State:
         is_half = 2 * len(named) >= len(self.view.members - self.view.drained)
         return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
 
+    def outvotes(self, now_ns: int) -> bool:
+        """Whether our farm.toml shall come into force though it names no member: a majority of the voters has it.
+
+        The members are servers that were removed and run on. They never get that file, and they let in no node that
+        lacks theirs.
+        """
+        if self.has_config or self.newest not in self.configs or not self.view.members:
+            return False
+        nodes = self.configs[self.newest].nodes
+        alive = (node for node in (self.me, *self.peers) if self.alive(now_ns, node))
+        alike = {node for node in alive if self._offered(node)[:1] == (self.newest,)}
+        return not nodes & self.view.members and bool(nodes & alike) and self.roll.quorum(alike)
+
     def _can_plan(self, now_ns: int) -> bool:
         """We have the configuration in force or a ready successor. Otherwise a live peer that has it shall lead."""
         config_id = self.view.config_id
         if not self.configs:
             return False
-        if config_id in self.configs or not self.view.members or self.ready(self.newest):
+        if config_id in self.configs or not self.view.members or self.ready(self.newest) or self.outvotes(now_ns):
             return True
         return not any(self.alive(now_ns, node) and self.has(node, config_id) for node in self.peers)
 

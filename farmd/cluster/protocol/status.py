@@ -8,6 +8,10 @@ from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.settings import NEVER_NS
 from farmd.cluster.protocol.state import State
 from farmd.model.nodes import MemberState, NodeId
+from farmd.model.view import NO_ROLL
+
+_WRITE_NS = 5_000_000_000
+"""A node may take so long for a roll, because its farmd starts again before it writes one."""
 
 
 class MemberStates:
@@ -16,6 +20,8 @@ class MemberStates:
     def __init__(self) -> None:
         self._since: dict[NodeId, tuple[MemberState, int]] = {}
         self._differs_since_ns: int | None = None
+        self._writing_since_ns: dict[NodeId, int] = {}
+        self._roll = NO_ROLL
 
     def note(self, state: State, now_ns: int) -> None:
         """Look at every member again, and at the roll."""
@@ -23,6 +29,9 @@ class MemberStates:
             self._differs_since_ns = None
         elif self._differs_since_ns is None:
             self._differs_since_ns = now_ns
+        if state.view.roll != self._roll:  # A write of the next roll may follow without a gap that heartbeats show.
+            self._roll, self._writing_since_ns = state.view.roll, {}
+        self._writing_since_ns = {node: self._writing_since_ns.get(node, now_ns) for node in _writing(state, now_ns)}
         for node in sorted(state.settings.everyone):
             now = _member_state(state, now_ns, node)
             if self._since.get(node, (None, 0))[0] is not now:
@@ -31,6 +40,7 @@ class MemberStates:
     def status(self, state: State, now_ns: int) -> NodeStatus:
         """A frozen picture."""
         self.note(state, now_ns)
+        late = frozenset(node for node, since_ns in self._writing_since_ns.items() if now_ns - since_ns >= _WRITE_NS)
         return NodeStatus(
             view=state.view,
             started=state.started,
@@ -41,7 +51,7 @@ class MemberStates:
             planes=state.planes,
             peers=tuple(self._peer(state, now_ns, node) for node in sorted(state.settings.everyone)),
             founded=state.disk is not None,
-            voters=RollStatus(state.view.roll, self._differs_since_ns, _writing(state, now_ns)),
+            voters=RollStatus(state.view.roll, self._differs_since_ns, late),
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
