@@ -466,7 +466,7 @@ def test_every_node_knows_who_holds_a_change_of_the_voters_up(monkeypatch: pytes
 def test_a_node_that_was_asked_just_now_is_not_late_however_long_the_change_has_taken(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One node takes 4 s for each of the two rolls."""
+    """One node takes 4 s for each of the two rolls. The change ends, though the other disks are much quicker."""
     world = formed(Farm(3))
     written = world.written
 

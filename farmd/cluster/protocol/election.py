@@ -226,8 +226,13 @@ class Election:
         return self._ended(base) if proven else base
 
     def _ended(self, base: Roll) -> Roll:
-        """`base` without its old lists; but only renumbered while a disk has a newer roll and would refuse that."""
-        return base.adding(self._ballot) if self._latest > base.since else base.ended(self._ballot)
+        """`base` without its old lists; but only renumbered while a disk has a newer roll and would refuse that.
+
+        A quick disk that has written the very roll that we ask for is no reason: a slow disk would never catch up.
+        """
+        ended = base.ended(self._ballot)
+        is_asked = ended == self._roll and all(map(ended.covers, self._refusers.values()))
+        return base.adding(self._ballot) if self._latest > base.since and not is_asked else ended
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
         """A voter answered our question, or refused our proposal."""
