@@ -314,7 +314,7 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 	if (status == SEGMENT_CHANGED || status == SEGMENT_GONE)
 		job->moved = 1;
 	if (status == SEGMENT_ERROR) {
-		job->folder->unsettled = 1;
+		job->folder->may_differ = 1;
 		run_report(run, CHECKSUM_UNREADABLE, (int)(code & 4095), job->folder->path, job->name);
 	}
 	slot->busy = 0;

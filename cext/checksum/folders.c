@@ -83,14 +83,14 @@ void scan_for_memo(struct target *target, const char *folder)
 
 	if (!job)
 		return;
-	job->is_settled = 1;
+	job->is_equal = 1;
 	if (pool_push(&target->scanners, job))
 		free(job);
 }
 
 int folder_again(struct target *target, struct folder *folder, const char *name)
 {
-	folder->unsettled = 1;
+	folder->may_differ = 1;
 	if (target->round + 1 >= ROUNDS) {
 		run_report(&target->run, CHECKSUM_CHANGING, 0, folder->path, name);
 		return 0;
@@ -105,7 +105,7 @@ void folder_done(struct target *target, struct folder *folder)
 
 	if (!folder->listed || folder->files)
 		return;
-	if (target->writes && !folder->unsettled && !run_failed(run) && target->memo.fd >= 0)
+	if (target->writes && !folder->may_differ && !run_failed(run) && target->memo.fd >= 0)
 		scan_for_memo(target, folder->path);
 	COUNT(run, dirs_done, 1);
 	free(folder->path);

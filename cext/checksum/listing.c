@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Makes one directory like the source's list of it: settles each name, deletes what the source lacks, and at last sets
-// the directory's own metadata.
+// Makes one directory like the source's list of it: reconciles each name, deletes what the source lacks, and at last
+// sets the directory's own metadata.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -93,7 +93,7 @@ int listing_entry(struct target *target, struct listing *listing, const struct e
 	if (!added || !listing->have_self)
 		return run_fail(&target->run, EPROTO, "the source's list of %s is out of order or has a name twice",
 				*listing->folder->path ? listing->folder->path : "the directory itself");
-	return settle(target, listing, wanted);
+	return reconcile(target, listing, wanted);
 }
 
 struct extras {
@@ -162,7 +162,7 @@ static int delete_extras(struct target *target, struct listing *listing)
 	return result;
 }
 
-static int settle_self(struct target *target, struct listing *listing)
+static int reconcile_self(struct target *target, struct listing *listing)
 {
 	struct entry mine;
 	int same = 0;
@@ -196,12 +196,12 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags)
 		*(slash ? slash : folder->path) = 0;
 		result = folder_again(target, folder, "");
 	} else if (flags & ENTRIES_UNREADABLE) {
-		folder->unsettled = 1;
+		folder->may_differ = 1;
 		run_report(&target->run, CHECKSUM_UNREADABLE, EIO, folder->path, "");
 	} else if (!listing->have_self) {
 		return run_fail(&target->run, EPROTO, "the source's list has no directory");
 	} else if (listing->fd >= 0) {
-		result = delete_extras(target, listing) || settle_self(target, listing) ? -1 : 0;
+		result = delete_extras(target, listing) || reconcile_self(target, listing) ? -1 : 0;
 	}
 	if (result)
 		return -1;

@@ -9,7 +9,7 @@
 // Why a stamp is proof:
 // - ctime moves with every write, truncate, chmod, chown, link, rename and setxattr, and no call sets it.
 // - Two changes within one tick of the clock (1 to 10 ms before Linux 6.13) can have the same ctime. So the source
-//   records only what changed at least SLACK_NS before the run began. The target does the same, but also records what
+//   notes only what changed at least SLACK_NS before the run began. The target does the same, but also notes what
 //   the run itself has written. That is safe because nothing else writes to the target, and the run waits for SLACK_NS
 //   after its last change.
 // - A store through a shared mapping moves ctime only if the page was clean. So the source first calls syncfs, which
@@ -18,7 +18,7 @@
 // - After a power loss data may be newer than the ctime beside it. So a memo is valid within one boot and one mount.
 // - An interrupted run can be continued under its id. Each attempt has a number. Both sides must know a name from the
 //   same attempt. Otherwise: 1. The first attempt finds a file equal. 2. The source's file changes. 3. The second
-//   attempt records the new file at the source. 4. The target's old copy, recorded by the first attempt, passes for
+//   attempt notes the new file at the source. 4. The target's old copy, noted by the first attempt, passes for
 //   equal.
 // - A reused inode number has another birth time. ext4 with 128-byte inodes has neither birth times nor nanoseconds,
 //   and is not trusted.
@@ -49,7 +49,7 @@ struct memo {
 	struct memo_set kept, partial;
 	const struct memo_set *believed; // the set that this run uses as proof, or NULL
 	unsigned int attempt, believed_attempts;
-	int64_t before_ns; // only inodes that changed before this are recorded
+	int64_t before_ns; // only inodes that changed before this go into the memo
 	int fd;		   // the partial memo that is being written
 	pthread_mutex_t lock;
 	unsigned char pending[1 << 16];
@@ -68,13 +68,13 @@ struct memo_plan {
 int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
 void memo_expect(const struct memo *memo, struct digest stamp);
-// The number of the attempt that first recorded this stamp; 0: none has.
+// The number of the attempt that first noted this stamp; 0: none has.
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
 struct digest memo_folder(const struct memo *memo, const char *folder);
 // Whether this entry may go into the memo. It may not if it could change again and keep its stamp.
 int memo_may(const struct memo *memo, const struct entry *entry);
-// Records `stamps`, one digest after the other.
+// Adds `stamps` to the memo, one digest after the other.
 void memo_add(struct memo *memo, const struct buffer *stamps);
 // memo_flush() makes the partial memo durable; memo_commit() then replaces the kept memo with it.
 int memo_flush(struct memo *memo);

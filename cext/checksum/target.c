@@ -31,7 +31,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	struct run *run = &target->run;
 	struct scan scan = {.run = run, .memo = &target->memo, .folder = job->folder, .stamps = scratch->out};
 
-	if (job->is_settled) {
+	if (job->is_equal) {
 		if (!run_stopping(run) && scan_stamps(&scan, run->options->root_fd, scratch) == 0)
 			memo_add(&target->memo, scratch->out);
 	} else if (run->selection.active) {
@@ -280,10 +280,10 @@ static int ask_more(struct target *target)
 	return 0;
 }
 
-static int settle_folders(struct target *target)
+static int reconcile_folders(struct target *target)
 {
 	target->run.progress->phase = 2;
-	// Files that this run writes have a ctime after the run began. They may be recorded anyway, because
+	// Files that this run writes have a ctime after the run began. They may go into the memo anyway, because
 	// make_durable() waits for SLACK_NS at the end.
 	target->memo.before_ns = INT64_MAX;
 	for (target->round = 0; target->round < ROUNDS; target->round++) {
@@ -354,7 +354,7 @@ static int carry_out(struct target *target, const struct digest theirs[2])
 	if (scratch_make(&target->scratch) || pool_start(&target->scanners, threads, 256, 0, scan_one, target) ||
 	    pool_start(&target->hashers, threads, 0, 0, hash_segment, target))
 		return run_fail(&target->run, EAGAIN, "no threads can be started");
-	if (compare_folders(target, theirs) || settle_folders(target))
+	if (compare_folders(target, theirs) || reconcile_folders(target))
 		return -1;
 	if (o->mode == CHECKSUM_DIFF && o->probe_bytes && probe(target))
 		return -1;

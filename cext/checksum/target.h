@@ -23,7 +23,7 @@ struct folder {
 	char *path;
 	uint32_t files; // files whose contents must still be compared
 	int listed;	// its list is complete
-	int unsettled;	// something in it changed meanwhile: not to be recorded
+	int may_differ; // something in it changed meanwhile, or is unreadable: not for the memo
 };
 
 struct file_job {
@@ -89,7 +89,7 @@ struct scan_job {
 	struct digest sum;
 	uint64_t names;
 	uint8_t flags;
-	uint8_t is_settled; // the directory is equal by now and only to be recorded
+	uint8_t is_equal; // the directory is equal by now and only goes into the memo
 	char folder[];
 };
 
@@ -103,11 +103,11 @@ int target_changes(struct target *target);
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
 		    const char *folder, const char *name);
 struct scan_job *scan_job(const char *folder);
-// Queues a directory for a scanner thread, which records it as equal before the run ends.
+// Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const char *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
-// If the directory is listed and all its files are done, queues it to be recorded as equal, and frees it.
+// If the directory is listed and all its files are done, queues it for the memo, and frees it.
 void folder_done(struct target *target, struct folder *folder);
 
 static inline struct digest name_key(struct target *target, const char *name)
@@ -141,8 +141,8 @@ int links_note(struct target *target, const struct listing *listing, const struc
 int meta_same(const struct meta *a, const struct meta *b);
 int xattrs_same(struct target *target, int fd, const char *name, const struct entry_message *wanted, int *same);
 
-// settle.c: makes one name like the source's
-int settle(struct target *target, struct listing *listing, const struct entry_message *wanted);
+// reconcile.c: makes one name like the source's
+int reconcile(struct target *target, struct listing *listing, const struct entry_message *wanted);
 int remove_entry(struct target *target, struct listing *listing, const struct entry *mine);
 
 // listing.c: makes a directory like the source's list

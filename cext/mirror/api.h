@@ -108,13 +108,13 @@ int mirror_refuse(struct mirror *fs);
 // round of a resync and the attach after it, until mirror_thaw or mirror_stop.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
-// Lists at most `room` files that have a name on the disk, but no name that the data path knows (nameless.c). Before
-// the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path must
-// drop the peer at the next change of such a file.
-int mirror_nameless(struct mirror *fs, struct mirror_handle *out, int room);
+// Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
+// Before the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path
+// must drop the peer at the next change of such a file.
+int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
 // Waits until the peer has acknowledged everything.
-int mirror_settle(struct mirror *fs, uint32_t timeout_ms);
+int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms);
 // Treats the peer as lost.
 void mirror_detach(struct mirror *fs);
 int mirror_event_fd(struct mirror *fs);
@@ -190,7 +190,7 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
 // resumes at once.
 void receiver_pause(uint32_t ms);
-// Puts the numbers of at most `room` zones that streams have written into `zones`, and forgets them. Returns how many.
-uint32_t receiver_written(uint32_t *zones, uint32_t room);
+// Puts the numbers of at most `room` pieces that streams have written into `out`, and forgets them. Returns how many.
+uint32_t receiver_written(uint32_t *out, uint32_t room);
 
 #endif

@@ -218,7 +218,7 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t se
 	return code;
 }
 
-int mirror_settle(struct mirror *fs, uint32_t timeout_ms)
+int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms)
 {
 	struct timespec end = steady_in(timeout_ms);
 	int code = 0;
@@ -318,14 +318,14 @@ int mirror_stop(struct mirror *fs, int force)
 			return code;
 		// Operations that wait for a lost peer must be answered before the device goes. A peer that has applied
 		// everything stays attached: this node may be about to hand over to it.
-		if (mirror_settle(fs, 1000)) {
+		if (mirror_await_acks(fs, 1000)) {
 			mirror_detach(fs);
 			mirror_refuse(fs);
 		}
 		device_abort(fs);
 	}
 	if (atomic_load(&fs->alive))
-		mirror_settle(fs, 5000);
+		mirror_await_acks(fs, 5000);
 	atomic_store(&fs->stopping, true);
 	return 0;
 }

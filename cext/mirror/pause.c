@@ -2,19 +2,19 @@
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
 // primary's changes wait meanwhile; send_alive() tells the primary that this process lives.
 //
-// An image is too large to be read in that moment. So the receiver also notes which zones it has written. These zones
-// have 64 KiB, and are not those of the activity log. The note does not say in which file a zone lies. So the trial may
-// copy a zone of the image that has not changed, which only costs a little time.
+// An image is too large to be read in that moment. So the receiver also notes which pieces of 64 KiB it has written.
+// The note does not say in which file a piece lies. So the trial may copy a piece of the image that has not changed,
+// which only costs a little time.
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include "../steady.h"
 #include "receiver.h"
 
-#define WRITTEN_ZONE  (1u << 16) // bytes
-#define WRITTEN_ZONES (1u << 24) // beyond 1 TiB the numbers begin again
+#define WRITTEN_PIECE  (1u << 16) // bytes
+#define WRITTEN_PIECES (1u << 24) // beyond 1 TiB the numbers begin again
 
-static _Atomic uint64_t written[WRITTEN_ZONES / 64];
+static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
 static _Atomic uint64_t paused_until_ns;		     // 0: the stream is not paused
 
@@ -50,20 +50,20 @@ void receiver_pause(uint32_t ms)
 
 void note_written(uint64_t offset, uint64_t length)
 {
-	uint64_t first = offset / WRITTEN_ZONE, last = (offset + length - 1) / WRITTEN_ZONE;
+	uint64_t first = offset / WRITTEN_PIECE, last = (offset + length - 1) / WRITTEN_PIECE;
 
-	for (uint64_t zone = first; length && zone <= last && zone - first < WRITTEN_ZONES; zone++)
-		atomic_fetch_or(&written[zone % WRITTEN_ZONES / 64], 1ull << zone % 64);
+	for (uint64_t piece = first; length && piece <= last && piece - first < WRITTEN_PIECES; piece++)
+		atomic_fetch_or(&written[piece % WRITTEN_PIECES / 64], 1ull << piece % 64);
 }
 
-uint32_t receiver_written(uint32_t *zones, uint32_t room)
+uint32_t receiver_written(uint32_t *out, uint32_t room)
 {
 	uint32_t count = 0;
 
-	for (uint32_t word = 0; word < WRITTEN_ZONES / 64 && count < room; word++) {
+	for (uint32_t word = 0; word < WRITTEN_PIECES / 64 && count < room; word++) {
 		for (uint64_t bits = atomic_load(&written[word]); bits && count < room; bits &= bits - 1) {
 			atomic_fetch_and(&written[word], ~(bits & -bits));
-			zones[count++] = word * 64 + (uint32_t)__builtin_ctzll(bits);
+			out[count++] = word * 64 + (uint32_t)__builtin_ctzll(bits);
 		}
 	}
 	return count;

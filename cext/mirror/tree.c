@@ -50,7 +50,8 @@ void tree_name(struct mirror *fs, struct inode *inode, struct inode *parent, con
 	parent->refs++; // before tree_unname(): it may be the old parent as well
 	tree_unname(fs, inode);
 	if (!copy) {
-		// Without memory the inode has no known name (nameless.c). Its old name would lead to another file.
+		// Without memory the inode has no known name (unknown_names.c). Its old name would lead to another
+		// file.
 		parent->refs--;
 		return;
 	}

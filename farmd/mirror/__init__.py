@@ -2,6 +2,6 @@
 """Mirrors: directories that are replicated synchronously between two nodes.
 
 Start in `node`: the agent, a mirror's process on a node. `protocol` decides, without I/O, which node may be primary.
-`connection` connects the two nodes. `datapath` is the mounted directory. `changelog` remembers where the peer's copy
-may differ, and `resync` makes both copies equal again.
+`connection` connects the two nodes. `datapath` is the mounted directory. `activitylog` remembers where the peer's
+copy may differ, and `resync` makes both copies equal again.
 """

@@ -25,7 +25,7 @@ SIZE = 10_000
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
-    """Two directories on an ext4 of their own, in sync and recorded; what is older than the clock's grain is known."""
+    """Two directories on an ext4 of their own, in sync, with memos; what is older than the clock's grain is known."""
     with disk(tmp_path, 256) as mount:
         source, target = mount / "source", mount / "target"
         source.mkdir()

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode
-from farmd.mirror.resync.second_look import look_again
+from farmd.mirror.resync.recheck import paths_to_recheck
 from tests.checksum.command import Outcome
 from tests.checksum.rig import LONG, run, verify
 from tests.checksum.trees import Maker, differences
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.root
 def only(pair: tuple[Path, Path], findings: tuple[Difference, ...], mode: PassMode) -> Outcome:
     root = os.open(pair[0], os.O_RDONLY)
     try:
-        names = look_again(findings, root)
+        names = paths_to_recheck(findings, root)
     finally:
         os.close(root)
     return run(*pair, replace(Options(pair[1], mode=mode), only=names))

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from farmd.mirror.changelog import logkeeper
+from farmd.mirror.activitylog import logkeeper
 from farmd.mirror.datapath.filesystem import DataEvent
 from farmd.mirror.node.worker import main
 

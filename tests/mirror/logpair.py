@@ -15,9 +15,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from farmd.mirror.changelog import journalfile
-from farmd.mirror.changelog.logkeeper import CHECKPOINT_S
-from farmd.mirror.changelog.zones import Bitmap
+from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog.logkeeper import CHECKPOINT_S
+from farmd.mirror.activitylog.zones import Bitmap
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.nodejournal import as_memory_file
 from farmd.mirror.resync.logresync import differences_by_path

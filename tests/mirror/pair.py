@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from farmd.mirror.changelog import journalfile
+from farmd.mirror.activitylog import journalfile
 from farmd.mirror.node.background import MESSAGE_BYTES
 
 DEADLINE_S = 60.0

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.handles import scoped
-from farmd.mirror.datapath.confine import start_alone
+from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.node.child import ChildProcess
 
 pytestmark = pytest.mark.root
@@ -195,7 +195,11 @@ def _attempt(base: Path, uncaged: tuple[str, ...] = ()) -> dict[str, object]:
     out = subprocess.PIPE
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other:  # This process may be a number 1, too.
         words = [sys.executable, "-c", PROGRAM, *map(str, fds), str(victim), str(other.pid), *uncaged]
-        with subprocess.Popen(words, pass_fds=fds, stdout=out) if uncaged else start_alone(words, fds, out) as program:
+        with (
+            subprocess.Popen(words, pass_fds=fds, stdout=out)
+            if uncaged
+            else start_in_pid_namespace(words, fds, out) as program
+        ):
             said = program.communicate(timeout=120)[0]
     for fd in fds:
         os.close(fd)

@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from farmd.mirror.changelog import journalfile
-from farmd.mirror.changelog.zones import Bitmap, Mark, ZoneKind, zone_of_name
+from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog.zones import Bitmap, Mark, ZoneKind, zone_of_name
 from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
 from tests.mirror.logpair import LogPair

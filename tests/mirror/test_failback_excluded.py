@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.changelog import journalfile
+from farmd.mirror.activitylog import journalfile
 from farmd.mirror.node.nodejournal import NodeJournal
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import TwoNodes

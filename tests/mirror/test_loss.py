@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.changelog import journalfile
+from farmd.mirror.activitylog import journalfile
 from farmd.mirror.datapath.filesystem import MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
 from tests.mirror.certificates import make_credentials

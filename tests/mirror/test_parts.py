@@ -17,7 +17,7 @@ import pytest
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
-from farmd.mirror.changelog.inodepaths import InodePaths, Unfindable
+from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.filesystem import compose

@@ -153,7 +153,7 @@ def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(btrfs:
 
     async def there_and_back() -> None:
         snapshot = CopySnapshot(folder, config)
-        await snapshot.make(MirrorRecord(bytes(16), NodeId(1), uptodate=True))
+        await snapshot.make(MirrorRecord(bytes(16), NodeId(1), consistent=True))
         await snapshot.make(None)
         write(data / "table", b"new")
         shutil.rmtree(data / "folder")

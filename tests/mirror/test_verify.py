@@ -191,9 +191,9 @@ PrimarySide.freeze = PrimarySide.thaw = freeze
 """
 NOT_SETTLED = """
 from farmd.mirror.node.primary import PrimarySide
-async def settle(self):
+async def await_acks(self):
     pass
-PrimarySide.settle = settle
+PrimarySide.await_acks = await_acks
 """
 
 
@@ -212,12 +212,10 @@ def false_alarm(nodes: TwoNodes, tries: int = 40, *, may_time_out: bool = False)
 
 
 @pytest.mark.parametrize("lines", [ONE_LOOK, NOT_HELD_BACK], ids=["one look", "not held back"])
-def test_without_a_second_look_with_changes_frozen_what_is_written_is_called_different(
-    tmp_path: Path, lines: str
-) -> None:
+def test_without_a_recheck_with_changes_frozen_what_is_written_is_called_different(tmp_path: Path, lines: str) -> None:
     with mutated(tmp_path, lines), TwoNodes("vml") as nodes:
         begin(nodes)
-        # While changes are not held back, all may not settle in time: that is no alarm yet.
+        # While changes are not frozen, not all may be acknowledged in time: that is no alarm yet.
         assert false_alarm(nodes, may_time_out=lines == NOT_HELD_BACK)
 
 

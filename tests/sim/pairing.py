@@ -193,7 +193,7 @@ class PairHistory(History):
         theirs = self.other(side)
         role = _ROLES.get(status.phase, CopyRole.AWAY)
         hello = self._hello_of(side)
-        is_whole = record.generation != BLANK and record.uptodate and not status.split_brain
+        is_whole = record.generation != BLANK and record.consistent and not status.split_brain
         copy = CopySeen(
             role,
             in_sync=self.roles() is not None,

@@ -33,10 +33,10 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.protocol": COMMON,
     "mirror.connection": COMMON | {"mirror.protocol"},
     "mirror.datapath": COMMON | {"mirror.protocol"},
-    "mirror.changelog": COMMON | {"mirror.protocol", "mirror.datapath"},
-    "mirror.resync": COMMON | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.changelog"},
+    "mirror.activitylog": COMMON | {"mirror.protocol", "mirror.datapath"},
+    "mirror.resync": COMMON | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog"},
     "mirror.node": COMMON
-    | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.changelog", "mirror.resync", "registers"},
+    | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
     "access": COMMON,

@@ -299,8 +299,10 @@ def test_the_same_answers_give_the_same_metrics(facts: ExporterFacts) -> None:
 
 
 def test_a_mirrors_slow_peer_is_counted() -> None:
-    from farmd.mirror.protocol.commands import News
+    from farmd.mirror.protocol.commands import MirrorEventType
 
-    counted = Totals().fold([event(1, News.PEER_SLOW), event(2, "engine.stalled"), event(3, News.PEER_SLOW)])
+    counted = Totals().fold(
+        [event(1, MirrorEventType.PEER_SLOW), event(2, "engine.stalled"), event(3, MirrorEventType.PEER_SLOW)]
+    )
 
     assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_stalls_total") == 2

@@ -11,7 +11,7 @@ import pytest
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import (
     Claim,
-    Occasion,
+    ClaimReason,
     Register,
     RegisterAnswer,
     decide,
@@ -28,13 +28,13 @@ from farmd.mirror.protocol.commands import (
     OrderDone,
     OrderRefused,
     Persist,
+    PublishEvent,
     ReadRegister,
-    Say,
+    SendToPeer,
     SetGate,
     StartServing,
     StopReceiving,
     StopServing,
-    Tell,
     Verify,
 )
 from farmd.mirror.protocol.core import MirrorCore
@@ -42,7 +42,7 @@ from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
     DiskFailed,
-    DiskRoom,
+    DiskSpace,
     Flushed,
     Ordered,
     PeerConnected,
@@ -57,7 +57,7 @@ from farmd.mirror.protocol.events import (
 )
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
-from farmd.mirror.protocol.messages import BecomeTarget, Done, Hello, Plan, Resigned, TargetReady, UpToDate
+from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Promote, ResyncOrder, Stop, VerifyOrder
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
@@ -73,8 +73,8 @@ def _era(generation: Generation, node: NodeId = ONE) -> HistoryEntry:
     return HistoryEntry(generation, node, 0, Cause.PROMOTED)
 
 
-RECORD = MirrorRecord(MIRROR, ONE, generation=G1, uptodate=True, history=(_era(G1),))
-PEER = Hello(MIRROR, TWO, G1, (_era(G1),), uptodate=True, primary=False, claiming=False, log_usable=True)
+RECORD = MirrorRecord(MIRROR, ONE, generation=G1, consistent=True, history=(_era(G1),))
+PEER = Hello(MIRROR, TWO, G1, (_era(G1),), consistent=True, primary=False, claiming=False, log_usable=True)
 
 
 def _tags() -> Iterator[int]:
@@ -110,7 +110,7 @@ def _all_sent(node: MirrorCore, session: int = 1) -> MirrorCore:
 
 def _synced() -> MirrorCore:
     node = _all_sent(_primary())
-    node.handle(0, PeerSaid(1, UpToDate(node.record.generation)))
+    node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     return node
 
 
@@ -119,7 +119,7 @@ def _kinds(commands: list[Command]) -> list[type]:
 
 
 def _said(commands: list[Command]) -> list[type]:
-    return [type(command.message) for command in commands if isinstance(command, Say)]
+    return [type(command.message) for command in commands if isinstance(command, SendToPeer)]
 
 
 def _refusal(commands: list[Command]) -> str:
@@ -175,7 +175,7 @@ def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
 @pytest.mark.parametrize(
     ("record", "text"),
     [
-        (replace(RECORD, uptodate=False), "half-synced"),
+        (replace(RECORD, consistent=False), "half-synced"),
         (None, "holds nothing"),
     ],
 )
@@ -187,7 +187,7 @@ def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(record: 
 
 
 def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
-    record = replace(RECORD, uptodate=False)
+    record = replace(RECORD, consistent=False)
 
     refusal = _refusal(_node(record).handle(0, Ordered(Promote(Accept.STALE))))
     assert "half-synced" in refusal
@@ -226,7 +226,7 @@ def test_a_primary_whose_peer_gave_its_copy_up_has_the_register_whatever_that_ho
     """It may hold the generation that was given up, and this node could not go on alone later."""
     node = _primary()
     node.handle(0, PeerConnected(1))
-    given_up = replace(PEER, generation=BLANK, history=(), uptodate=False)
+    given_up = replace(PEER, generation=BLANK, history=(), consistent=False)
     claim = _claim(node.handle(0, PeerSaid(1, given_up)))
     assert claim.forced
 
@@ -241,31 +241,31 @@ def test_a_late_denial_of_a_claim_that_a_given_up_copy_made_necessary_does_not_e
     """Both nodes share the register. The arbiter answers only when the resync has ended."""
     node = _primary()
     node.handle(0, PeerConnected(1))
-    claim = _claim(node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), uptodate=False))))
+    claim = _claim(node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False))))
     node.handle(0, PeerSaid(1, TargetReady()))
     assert Done not in _said(node.handle(0, ResyncSent(1))), "the peer could not be promoted with this generation"
     assert "arbiter" in node.status().why
 
     claim = _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(Generation(9, 9), TWO, 7)))))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 8))))
-    assert Say(1, Done(claim.new, node.record.history)) in commands
-    node.handle(0, PeerSaid(1, UpToDate(claim.new)))
+    assert SendToPeer(1, Done(claim.new, node.record.history)) in commands
+    node.handle(0, PeerSaid(1, Consistent(claim.new)))
     assert (node.phase, node.status().peer_sync) == (MirrorPhase.PRIMARY, PeerSync.SYNCED)
 
 
 def test_a_primary_whose_disk_fails_hands_over_only_to_a_peer_in_sync() -> None:
     node = _synced()
     commands = node.handle(0, DiskFailed("Input/output error"))
-    kinds, resigned = _kinds(commands), Say(1, Resigned(node.record.generation, True))
+    kinds, resigned = _kinds(commands), SendToPeer(1, Resigned(node.record.generation, True))
     assert kinds.index(StopServing) < commands.index(resigned) < kinds.index(Persist)
-    assert (node.phase, node.record.uptodate) == (MirrorPhase.WAITING, False)
+    assert (node.phase, node.record.consistent) == (MirrorPhase.WAITING, False)
 
     node = _primary()
     node.handle(0, DiskFailed("Input/output error"))
     assert node.phase is MirrorPhase.PRIMARY
     node.handle(0, PeerConnected(1))
     assert BecomeTarget not in [
-        type(each.message) for each in node.handle(0, PeerSaid(1, PEER)) if isinstance(each, Say)
+        type(each.message) for each in node.handle(0, PeerSaid(1, PEER)) if isinstance(each, SendToPeer)
     ]
     assert StopServing in _kinds(node.handle(0, DiskFailed("Input/output error", is_log=True)))
 
@@ -278,12 +278,12 @@ def test_a_full_copy_is_overwritten_when_there_is_room_again_on_a_primary_that_w
     """With more room here than there, the resync would overwrite half of a whole copy, and never end."""
     for here_too in (True, False):
         node = _synced()
-        node.handle(0, DiskRoom(here_too))
+        node.handle(0, DiskSpace(here_too))
         node.handle(0, PeerLost(1))
-        node.handle(0, DiskRoom(True))
+        node.handle(0, DiskSpace(True))
         node.handle(0, PeerConnected(2))
         assert not _resyncs(node.handle(0, PeerSaid(2, replace(PEER, full=True))))
-        assert _resyncs(node.handle(0, DiskRoom(False))) == here_too
+        assert _resyncs(node.handle(0, DiskSpace(False))) == here_too
 
 
 def test_an_accepted_loss_claims_above_everything_and_trusts_no_journal() -> None:
@@ -297,7 +297,7 @@ def test_an_accepted_loss_claims_above_everything_and_trusts_no_journal() -> Non
 
 
 def test_a_claim_of_an_earlier_life_is_asked_about_and_never_repeated_unasked() -> None:
-    claim = Claim(G1, G2, Occasion.ALONE)
+    claim = Claim(G1, G2, ClaimReason.ALONE)
     node = MirrorCore(SETTINGS, replace(RECORD, claim=claim), lambda: 5)
     kinds = _kinds(node.handle(0, Recovered(True)))
     assert (ReadRegister in kinds, ClaimRegister in kinds) == (True, False)
@@ -314,14 +314,14 @@ def test_a_claim_of_an_earlier_life_is_asked_about_and_never_repeated_unasked() 
 
 def test_a_claim_that_nothing_was_done_under_gives_way_to_the_administrators_choice() -> None:
     """History 149 of the model: the primary died between its own register and its record; the other was promoted."""
-    node = MirrorCore(SETTINGS, replace(RECORD, claim=Claim(G1, G2, Occasion.ALONE)), lambda: 5)
+    node = MirrorCore(SETTINGS, replace(RECORD, claim=Claim(G1, G2, ClaimReason.ALONE)), lambda: 5)
     node.handle(0, Recovered(True))
     node.handle(0, RegisterRead(Register(G2, ONE, 2)))
     node.handle(0, PeerConnected(1))
     theirs = replace(PEER, generation=OTHER, history=(_era(G1), _era(OTHER, TWO)), primary=True)
     commands = node.handle(0, PeerSaid(1, theirs))
     assert (node.record.claim, node.status().split_brain) == (None, False)
-    assert Say(1, TargetReady()) in commands + node.handle(0, PeerSaid(1, BecomeTarget(OTHER, Plan.LOG, G1)))
+    assert SendToPeer(1, TargetReady()) in commands + node.handle(0, PeerSaid(1, BecomeTarget(OTHER, Plan.LOG, G1)))
 
 
 def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_another_one_is_asked() -> None:
@@ -393,29 +393,29 @@ def test_who_is_to_resign_at_the_end_of_a_resync_waits_for_the_peers_answer(orde
     assert not {StopServing, OrderRefused} & set(_kinds(node.handle(0, Ordered(order))))
     assert "resigning" in _refusal(node.handle(0, Ordered(Demote())))
 
-    assert StopServing(drain=True) in node.handle(0, PeerSaid(1, UpToDate(node.record.generation)))
+    assert StopServing(drain=True) in node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     node.handle(0, ServingEnded())
     commands = node.handle(0, CheckpointEnded(1))
-    assert Say(1, Resigned(node.record.generation, handover=False)) in commands
+    assert SendToPeer(1, Resigned(node.record.generation, handover=False)) in commands
     assert OrderDone(order) in commands
 
 
 def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_copy_would_be_refused_as_stale() -> None:
     node = _synced()
     claim = _claim(node.handle(0, PeerLost(1)))
-    node.handle(0, PeerSaid(2, UpToDate(_all_sent(node, session=2).record.generation)))
+    node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
     assert (node.status().peer_sync, node.record.claim) == (PeerSync.SYNCED, claim)
 
     assert StopServing not in _kinds(node.handle(0, Ordered(Stop())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 3))))
     assert (Done in _said(commands), StopServing in _kinds(commands)) == (True, False)
-    assert StopServing(drain=True) in node.handle(0, PeerSaid(2, UpToDate(claim.new)))
+    assert StopServing(drain=True) in node.handle(0, PeerSaid(2, Consistent(claim.new)))
 
 
 def test_a_stop_does_not_wait_for_ever_for_an_arbiter_that_is_gone() -> None:
     node = _synced()
     node.handle(0, PeerLost(1))
-    node.handle(0, PeerSaid(2, UpToDate(_all_sent(node, session=2).record.generation)))
+    node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
     node.handle(0, Ordered(Stop()))
 
     now_ns, commands = 0, list[Command]()
@@ -436,7 +436,9 @@ def test_the_switch_comes_before_done() -> None:
     node.handle(0, PeerSaid(1, TargetReady()))
     commands = node.handle(0, ResyncSent(1))
     done = next(
-        number for number, each in enumerate(commands) if isinstance(each, Say) and isinstance(each.message, Done)
+        number
+        for number, each in enumerate(commands)
+        if isinstance(each, SendToPeer) and isinstance(each.message, Done)
     )
 
     assert commands.index(SetGate(AckGate.PEER)) < done
@@ -447,15 +449,17 @@ def test_the_switch_comes_before_done() -> None:
     [
         (PEER, Plan.LOG),
         (replace(PEER, log_usable=False), Plan.COMPARE),
-        (replace(PEER, generation=BLANK, history=(), uptodate=False), Plan.COMPARE),
-        (replace(PEER, generation=Generation(0, 3), history=(), uptodate=False), Plan.COMPARE),
+        (replace(PEER, generation=BLANK, history=(), consistent=False), Plan.COMPARE),
+        (replace(PEER, generation=Generation(0, 3), history=(), consistent=False), Plan.COMPARE),
     ],
 )
 def test_the_journals_are_used_only_against_a_known_base(theirs: Hello, plan: Plan) -> None:
     node = _primary()
     node.handle(0, PeerConnected(1))
     commands = node.handle(0, PeerSaid(1, theirs))
-    enter = next(each.message for each in commands if isinstance(each, Say) and isinstance(each.message, BecomeTarget))
+    enter = next(
+        each.message for each in commands if isinstance(each, SendToPeer) and isinstance(each.message, BecomeTarget)
+    )
 
     assert enter.plan is plan
     assert enter.base in node.record.bases
@@ -468,13 +472,13 @@ def test_a_target_is_not_to_be_trusted_before_anything_changes_and_trusted_only_
     node.handle(0, PeerSaid(1, theirs))
     commands = node.handle(0, PeerSaid(1, BecomeTarget(G2, Plan.LOG, G1)))
     assert isinstance(commands[0], Persist)
-    assert not commands[0].record.uptodate
+    assert not commands[0].record.consistent
 
     commands = node.handle(0, PeerSaid(1, Done(G2, theirs.history)))
     assert [each for each in commands if isinstance(each, Flush | Persist)] == [Flush(1)]
     kinds = _kinds(node.handle(0, Flushed(1)))
-    assert kinds.index(Persist) < kinds.index(ClearActivityLog) < kinds.index(Say)
-    assert (node.phase, node.record.generation, node.record.uptodate) == (MirrorPhase.SECONDARY, G2, True)
+    assert kinds.index(Persist) < kinds.index(ClearActivityLog) < kinds.index(SendToPeer)
+    assert (node.phase, node.record.generation, node.record.consistent) == (MirrorPhase.SECONDARY, G2, True)
 
 
 def test_a_flush_of_an_earlier_connection_proves_nothing() -> None:
@@ -511,7 +515,7 @@ def test_a_split_brain_is_shown_with_both_histories_and_touches_nothing() -> Non
     status = node.status()
 
     assert (status.split_brain, node.status().peer_sync) == (True, PeerSync.NONE)
-    assert not any(isinstance(each, Say) and isinstance(each.message, BecomeTarget) for each in commands)
+    assert not any(isinstance(each, SendToPeer) and isinstance(each.message, BecomeTarget) for each in commands)
     assert (status.record.history[-1].generation, status.peer_history[-1].generation) == (node.record.generation, OTHER)
     assert "Choose the side to give up" in _refusal(node.handle(0, Ordered(ResyncOrder())))
 
@@ -531,7 +535,7 @@ def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_pro
 def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed() -> None:
     node = _node(None)
     node.handle(0, PeerConnected(1))
-    node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), uptodate=False)))
+    node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
     claim = _claim(node.handle(0, Ordered(Promote(Accept.FIRST))))
     removed = RegisterAnswer(False, Register(Generation(5, 55), ONE, 9))
     assert "--accept stale" in _refusal(node.handle(0, ClaimAnswered(claim, removed)))
@@ -548,7 +552,7 @@ def test_the_side_given_up_becomes_a_blank_target() -> None:
     node = _node()
     node.handle(0, Ordered(GiveUp()))
 
-    assert (node.record.generation, node.record.uptodate, node.record.history) == (BLANK, False, ())
+    assert (node.record.generation, node.record.consistent, node.record.history) == (BLANK, False, ())
     assert "Demote this node first" in _refusal(_primary().handle(0, Ordered(GiveUp())))
 
 
@@ -565,10 +569,10 @@ def test_a_handover_that_lost_its_peer_says_so() -> None:
 
 def _handing_over() -> MirrorCore:
     node = _synced()
-    node.handle(0, PeerSaid(1, UpToDate(node.record.generation)))
+    node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     node.handle(0, Ordered(Demote(handover=True)))
     node.handle(0, ServingEnded())
-    assert Say(1, Resigned(node.record.generation, True)) in node.handle(0, CheckpointEnded(1))
+    assert SendToPeer(1, Resigned(node.record.generation, True)) in node.handle(0, CheckpointEnded(1))
     return node
 
 
@@ -595,10 +599,10 @@ def test_a_handover_that_nobody_answers_ends_the_connection_and_the_wait() -> No
 
 def test_a_comparison_of_an_earlier_connection_says_nothing() -> None:
     node = _synced()
-    node.handle(0, PeerSaid(1, UpToDate(node.record.generation)))
+    node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     assert Verify(1, True) in node.handle(0, Ordered(VerifyOrder(repair=True)))
-    assert Tell not in _kinds(node.handle(0, VerifyEnded(0, 3)))
-    assert Tell in _kinds(node.handle(0, VerifyEnded(1, 3)))
+    assert PublishEvent not in _kinds(node.handle(0, VerifyEnded(0, 3)))
+    assert PublishEvent in _kinds(node.handle(0, VerifyEnded(1, 3)))
 
 
 def test_histories_tell_who_continues_whom() -> None:
@@ -633,7 +637,7 @@ def test_meeting_is_the_same_from_both_sides() -> None:
 
 
 def test_of_two_claims_from_one_generation_one_is_granted_and_repeated_as_often_as_asked() -> None:
-    mine, theirs = Claim(G1, G2, Occasion.START), Claim(G1, OTHER, Occasion.ALONE)
+    mine, theirs = Claim(G1, G2, ClaimReason.START), Claim(G1, OTHER, ClaimReason.ALONE)
     answer = decide(Register(G1, ONE, 1), mine, ONE)
 
     assert answer == RegisterAnswer(True, Register(G2, ONE, 2))
@@ -645,9 +649,9 @@ def test_of_two_claims_from_one_generation_one_is_granted_and_repeated_as_often_
 def test_the_operators_register_moves_for_a_lost_peer_and_for_orders_only() -> None:
     register = Register(G1, ONE, 1)
 
-    assert decide_by_operator(register, Claim(G1, G2, Occasion.ALONE), ONE, ordered=False).granted
-    assert not decide_by_operator(register, Claim(G1, G2, Occasion.START), ONE, ordered=False).granted
-    assert decide_by_operator(register, Claim(G1, G2, Occasion.START), ONE, ordered=True).granted
+    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.ALONE), ONE, ordered=False).granted
+    assert not decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=False).granted
+    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=True).granted
     assert followed(register, G2, TWO).generation == G2
     assert followed(Register(G2, ONE, 2), G1, TWO).generation == G2
 
@@ -657,8 +661,8 @@ def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
 
     (told,) = node.handle(0, PeerSlow("the peer's disk is slow"))
 
-    assert isinstance(told, Tell)
-    assert (str(told.news), told.text) == ("mirror.peer-slow", "the peer's disk is slow")
+    assert isinstance(told, PublishEvent)
+    assert (str(told.kind), told.text) == ("mirror.peer-slow", "the peer's disk is slow")
     assert node.status().peer_sync is PeerSync.SYNCED
 
 

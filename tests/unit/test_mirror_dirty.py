@@ -16,11 +16,11 @@ from typing import Any, cast
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.mirror.changelog import journal, logkeeper
-from farmd.mirror.changelog.activitylog import ActivityLog, Batch, Bounds
-from farmd.mirror.changelog.journal import BLOCK_BYTES, JournalDamaged
-from farmd.mirror.changelog.journalfile import HALF_BYTES, JournalFile, clear, load
-from farmd.mirror.changelog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Zone, ZoneKind, zone_of_name
+from farmd.mirror.activitylog import journal, logkeeper
+from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
+from farmd.mirror.activitylog.journal import BLOCK_BYTES, JournalDamaged
+from farmd.mirror.activitylog.journalfile import HALF_BYTES, JournalFile, clear, load
+from farmd.mirror.activitylog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Zone, ZoneKind, zone_of_name
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
 
@@ -218,7 +218,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
 
 def test_what_is_inherited_is_everything_for_the_journal_alone() -> None:
     log = ActivityLog(Bounds(), Bitmap())
-    log.cover_unsynced()
+    log.log_unsynced()
     log.coarse(LARGE[0])
     assert log.bitmap().everything
     assert not log.everything

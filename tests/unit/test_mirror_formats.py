@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from farmd.mirror.changelog import journal
-from farmd.mirror.changelog.zones import (
+from farmd.mirror.activitylog import journal
+from farmd.mirror.activitylog.zones import (
     BLOCK_BYTES,
     ZONE_BYTES,
     Bitmap,
@@ -24,17 +24,18 @@ from farmd.mirror.changelog.zones import (
     ZoneKind,
     touched,
 )
-from farmd.mirror.protocol.arbiter import Claim, Occasion, Register, decode_register, encode_register
+from farmd.mirror.connection.peer import ConnectionKind
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
 from farmd.mirror.protocol.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
 from farmd.mirror.protocol.messages import (
     BecomeTarget,
+    Consistent,
     Done,
     Hello,
     MirrorMessage,
     Plan,
     Resigned,
     TargetReady,
-    UpToDate,
     decode,
     encode,
 )
@@ -55,10 +56,10 @@ RECORDS = st.builds(
     mirror=st.just(MIRROR),
     node=st.just(NodeId(5)),
     generation=GENERATIONS,
-    uptodate=st.booleans(),
+    consistent=st.booleans(),
     was_primary=st.booleans(),
     peer_stale=st.booleans(),
-    claim=st.none() | st.builds(Claim, GENERATIONS, GENERATIONS, st.sampled_from(Occasion), st.booleans()),
+    claim=st.none() | st.builds(Claim, GENERATIONS, GENERATIONS, st.sampled_from(ClaimReason), st.booleans()),
     bases=st.frozensets(GENERATIONS, max_size=MAX_BASES),
     history=st.lists(ERAS, max_size=MAX_HISTORY).map(tuple),
 )
@@ -198,7 +199,7 @@ MESSAGES = st.one_of(
         node=st.just(NodeId(3)),
         generation=GENERATIONS,
         history=st.lists(ERAS, max_size=3).map(tuple),
-        uptodate=st.booleans(),
+        consistent=st.booleans(),
         primary=st.booleans(),
         claiming=st.booleans(),
         log_usable=st.booleans(),
@@ -206,7 +207,7 @@ MESSAGES = st.one_of(
     st.builds(BecomeTarget, GENERATIONS, st.sampled_from(Plan), GENERATIONS),
     st.just(TargetReady()),
     st.builds(Done, GENERATIONS, st.lists(ERAS, max_size=3).map(tuple)),
-    st.builds(UpToDate, GENERATIONS),
+    st.builds(Consistent, GENERATIONS),
     st.builds(Resigned, GENERATIONS, st.booleans()),
 )
 
@@ -219,6 +220,16 @@ def test_a_message_is_read_as_it_was_said(message: object) -> None:
 @given(MESSAGES)
 def test_a_message_of_the_next_release_is_read_as_far_as_it_is_known(message: MirrorMessage) -> None:
     assert decode(encode(message) | {"more": 1}) == message
+
+
+def test_the_wire_keeps_the_names_that_older_releases_know() -> None:
+    hello = Hello(
+        MIRROR, NodeId(3), Generation(1, 1), (), consistent=True, primary=False, claiming=False, log_usable=True
+    )
+
+    assert encode(hello)["uptodate"] is True
+    assert encode(Consistent(hello.generation))["type"] == "uptodate"
+    assert [kind.wire_name for kind in ConnectionKind] == ["control", "stream", "bulk", "zones"]
 
 
 def test_counters_of_another_release_are_read_as_far_as_they_are_known() -> None:
@@ -266,7 +277,7 @@ def test_a_write_touches_the_blocks_that_it_touches() -> None:
 def test_records_are_values() -> None:
     record = MirrorRecord(MIRROR, NodeId(1))
 
-    assert dataclasses.replace(record, uptodate=True) != record
+    assert dataclasses.replace(record, consistent=True) != record
 
 
 def test_the_data_path_and_the_resync_divide_files_alike() -> None:

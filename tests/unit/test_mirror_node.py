@@ -30,8 +30,8 @@ from farmd.mirror.node.disk import RECORDS, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
-from farmd.mirror.protocol.arbiter import Claim, Occasion, Register
-from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, Say
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
+from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, SendToPeer
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
 from farmd.mirror.protocol.generation import Generation
@@ -76,7 +76,9 @@ class _Connection(Control):
 
 def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primary(tmp_path: Path) -> None:
     """farmd takes over a module whose peer does not serve."""
-    hello = Hello(MIRROR, NodeId(2), Generation(1, 1), (), uptodate=True, primary=True, claiming=False, log_usable=True)
+    hello = Hello(
+        MIRROR, NodeId(2), Generation(1, 1), (), consistent=True, primary=True, claiming=False, log_usable=True
+    )
 
     async def check() -> None:
         agent = _agent(tmp_path)
@@ -107,9 +109,9 @@ def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Pat
             connection.hear(ready)
         assert events[before:] == [PeerSaid(2, TargetReady())]
         commands: list[Command] = [
-            Say(1, TargetReady()),
+            SendToPeer(1, TargetReady()),
             Disconnect(1, "the peer did not answer in time"),
-            Say(2, TargetReady()),
+            SendToPeer(2, TargetReady()),
         ]
         await agent._carry_out_all(commands)
         for task in following:
@@ -190,7 +192,7 @@ def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is
     kept.mkdir()
     (kept / "file").write_text("old")
     if is_complete:
-        (tmp_path / "whole").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), uptodate=True), 0))
+        (tmp_path / "whole").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
 
     async def start() -> None:
         snapshot = CopySnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
@@ -211,7 +213,7 @@ def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) 
     async def call(*_: object) -> Any:
         return socket.socket()
 
-    async def resync_from_log(zones: Any, stream: Any, token: int, epoch: int, rate_bytes_s: int) -> dict[str, Any]:
+    async def resync_from_log(link: Any, stream: Any, token: int, epoch: int, rate_bytes_s: int) -> dict[str, Any]:
         rates.append(rate_bytes_s)
         await resync.limit(7_000_000)
         return {"rounds": 1, "bytes_moved": 0, "files": 0, "seconds": 0.0}
@@ -257,7 +259,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
     monkeypatch.setattr("farmd.mirror.node.agent._CLAIM_DELAY_S", 0.2)
-    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), Occasion.ALONE), ordered=False)
+    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), ordered=False)
 
     async def run() -> None:
         primary, peer = _agent(tmp_path), _agent(tmp_path)
@@ -330,7 +332,7 @@ def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> 
         save(tmp_path, replace(CONFIG, arbiter="file:/new"))
         agent = _agent(tmp_path)
         agent.config = replace(CONFIG, arbiter="file:/lost")
-        whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), uptodate=True)
+        whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), consistent=True)
         agent.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
         agent.core.handle(0, Recovered(True))
         agent.core.handle(0, Ordered(Promote()))

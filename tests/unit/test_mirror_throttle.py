@@ -121,7 +121,7 @@ def test_a_promotion_tells_where_its_time_went() -> None:
     took = PromotionTimes()
     order = Promote()
     took.begin(order)
-    for command in (do.Persist, do.Persist, do.StartServing, do.Say):
+    for command in (do.Persist, do.Persist, do.StartServing, do.SendToPeer):
         with took.part(command):
             pass
     took.end(order, None)

@@ -30,7 +30,7 @@ from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node import disk
 from farmd.mirror.node.arbiters import OperatorArbiter, StoreArbiter
-from farmd.mirror.protocol.arbiter import Claim, Occasion, Register, RegisterAnswer, encode_register
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer, encode_register
 from farmd.mirror.protocol.events import Event
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
@@ -62,9 +62,9 @@ def _config(**changes: object) -> MirrorConfig:
 def test_a_record_survives_a_torn_write(tmp_path: Path) -> None:
     path = tmp_path / "record"
     file = disk.RecordFile(path)
-    first = MirrorRecord(MIRROR, ONE, G1, uptodate=True)
+    first = MirrorRecord(MIRROR, ONE, G1, consistent=True)
     file.write(first)
-    file.write(MirrorRecord(MIRROR, ONE, G2, uptodate=True))
+    file.write(MirrorRecord(MIRROR, ONE, G2, consistent=True))
     file.close()
     data = bytearray(path.read_bytes())
     data[20] ^= 0xFF  # the second write went to slot 0
@@ -122,7 +122,7 @@ def test_a_comparison_under_tls_takes_descriptors_above_1023(tmp_path: Path) -> 
 def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
     one, two = (StoreArbiter(FolderStore(tmp_path), "register", MIRROR, node) for node in (ONE, TWO))
     (tmp_path / "register").write_bytes(encode_register(MIRROR, Register(G1, ONE, 1)))
-    mine, theirs = Claim(G1, G2, Occasion.ALONE), Claim(G1, OTHER, Occasion.START)
+    mine, theirs = Claim(G1, G2, ClaimReason.ALONE), Claim(G1, OTHER, ClaimReason.START)
 
     assert asyncio.run(one.claim(mine, ordered=False)).granted
     refused = asyncio.run(two.claim(theirs, ordered=True))
@@ -134,7 +134,7 @@ def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path:
     arbiter = OperatorArbiter(tmp_path / "register", MIRROR, ONE)
     assert asyncio.run(arbiter.read()) == Register()
     arbiter.follow(G1)
-    start = Claim(G1, G2, Occasion.START)
+    start = Claim(G1, G2, ClaimReason.START)
 
     assert not asyncio.run(arbiter.claim(start, ordered=False)).granted
     assert asyncio.run(arbiter.claim(start, ordered=True)).granted
@@ -152,7 +152,7 @@ def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> 
         async with _registers(tmp_path / "registers", tmp_path / "keys") as place:
             voters = VoterConnections({ONE: place}, Keys(tmp_path / f"keys/node-{node}").client, WITNESS)
             arbiter = StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), MIRROR.hex(), MIRROR, node)
-            answer = await arbiter.claim(Claim(BLANK, new, Occasion.START), ordered=True)
+            answer = await arbiter.claim(Claim(BLANK, new, ClaimReason.START), ordered=True)
             await voters.close()
             return answer
 

@@ -19,7 +19,7 @@ from farmd.config.modulefile import PAIR_KEYS, parse_module
 from farmd.config.modulepair import mirror_of
 from farmd.config.moduletext import render_module
 from farmd.mirror.node import arbiters
-from farmd.mirror.protocol.arbiter import Claim, Occasion
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import Generation
 
 FARM = '[farm]\nname = "web"\n' + "".join(
@@ -113,7 +113,7 @@ def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
     async def ask() -> bool:
         arbiter = arbiters.make(check(mirror), tmp_path, None)
         before = (await arbiter.read()).generation
-        answer = await arbiter.claim(Claim(before, Generation(1, 7), Occasion.START), ordered=True)
+        answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), ordered=True)
         return answer.granted and (await arbiter.read()).generation == Generation(1, 7)
 
     assert asyncio.run(ask())

@@ -41,10 +41,15 @@ class ConnectionKind(IntEnum):
     """Messages."""
     STREAM = 2
     """Changes, as applications make them. The data path in C, not Python, does the TLS of this connection."""
-    BULK = 3
+    CHECKSUM_PASS = 3
     """A pass of the checksum engine."""
-    ZONES = 4
+    LOG_RESYNC = 4
     """A resync from the activity log."""
+
+    @property
+    def wire_name(self) -> str:
+        """What the primary calls this kind when it announces a connection."""
+        return {ConnectionKind.CHECKSUM_PASS: "bulk", ConnectionKind.LOG_RESYNC: "zones"}.get(self, self.name.lower())
 
 
 class MirrorPeer:

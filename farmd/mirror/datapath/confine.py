@@ -20,7 +20,9 @@ SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl", "/proc/sys")
 _NEW_PIDS = 0x20000000
 
 
-def start_alone(command: Sequence[str], fds: Sequence[int], stdout: int | None = None) -> subprocess.Popen[bytes]:
+def start_in_pid_namespace(
+    command: Sequence[str], fds: Sequence[int], stdout: int | None = None
+) -> subprocess.Popen[bytes]:
     """Start a child as process 1 of a new PID namespace, with the descriptors `fds`. Raises KernelError or OSError.
 
     The child cannot see other processes of this server. When the child ends, the kernel kills what it has started. Of
@@ -43,7 +45,8 @@ def confine(root: int, records: int = -1, readable: tuple[Path, ...] = ()) -> No
     """From now on this process can write only below the directories `root` and `records`.
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
-    numbers. Call this in a process from `start_alone`, while it has one thread. After a KernelError it must end.
+    numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
+    it must end.
     """
     ffi, lib = library()
     code = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]

@@ -139,8 +139,8 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
         if _hides([layer.mount for layer in table.layers(path)], is_image=each.image_bytes > 0):
             continue
         place = backing(folder, each)
-        spots = [entry.spot(place) for entry in table.entries if entry.path == place]
-        if (spot := table.spot(path)) is not None and spot not in spots:
+        locations = [entry.location(place) for entry in table.entries if entry.path == place]
+        if (location := table.location(path)) is not None and location not in locations:
             raise _moved(table, path)
 
 
@@ -155,7 +155,7 @@ def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
         return
     if directory.own_mount and found and _is_cover(found[0]):
         return  # The disk was missing when the cover was made, so no copy lies below. `directoryidentity` judges it.
-    if table.spot(path) not in map(table.spot_below, own):
+    if table.location(path) not in map(table.location_below, own):
         raise _moved(table, path)
 
 

@@ -127,8 +127,8 @@ class Stats:
 
 SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"
 """The next step for errors that only the system's log explains. The data path does not know its mirror's name."""
-_NAMELESS = 4096
-"""`nameless` returns at most this many files.
+_MOST_UNKNOWN_NAMES = 4096
+"""`unknown_names` returns at most this many files.
 
 If one of the other files changes, the data path drops the peer, and the peer connects again.
 """
@@ -212,10 +212,10 @@ class MirrorFileSystem:
         """End the freeze: the changes that have waited begin."""
         self._lib.mirror_thaw(self._fs)
 
-    def nameless(self) -> set[bytes]:
+    def unknown_names(self) -> set[bytes]:
         """Handles (`beneath.pack`) of files that have a name, but none that the data path knows."""
-        room = self._ffi.new("struct mirror_handle[]", _NAMELESS)
-        count = self._lib.mirror_nameless(self._fs, room, _NAMELESS)
+        room = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
+        count = self._lib.mirror_unknown_names(self._fs, room, _MOST_UNKNOWN_NAMES)
         self._check(count, "files without a known name", "See that this server has free memory.")
         return {self._handle(each) for each in room[0:count]}
 
@@ -223,9 +223,9 @@ class MirrorFileSystem:
         """Let the data path learn that a file is at `path`. Nothing happens if no file is there."""
         self._lib.mirror_look_up(self._fs, path)
 
-    def settle(self, timeout_ms: int = 10_000) -> None:
+    def await_acks(self, timeout_ms: int = 10_000) -> None:
         """Wait until the peer has applied everything, also modification times. Raises KernelError if it does not."""
-        code = self._lib.mirror_settle(self._fs, timeout_ms)
+        code = self._lib.mirror_await_acks(self._fs, timeout_ms)
         self._check(code, "the peer", "It is gone or slow: look at the events and at its log.")
 
     def checkpoint(self) -> None:

@@ -20,7 +20,7 @@ class Mount(NamedTuple):
     """Device number of the file system, as `0:55`. It is the same in every mount namespace."""
 
 
-class Spot(NamedTuple):
+class DirectoryLocation(NamedTuple):
     """Identifies a directory without regard to mounts: by its file system, and its path inside that file system."""
 
     device: str
@@ -28,7 +28,10 @@ class Spot(NamedTuple):
 
 
 class MountEntry(NamedTuple):
-    """One line of the table. `parent`: the number of the mount that this one is on. `root`: as `Spot.inside`."""
+    """One line of the table. `parent`: the number of the mount that this one is on.
+
+    `root`: as `DirectoryLocation.inside`.
+    """
 
     number: int
     parent: int
@@ -38,9 +41,9 @@ class MountEntry(NamedTuple):
     options: list[str]
     """The options of the file system. All its mounts share them."""
 
-    def spot(self, path: Path) -> Spot:
+    def location(self, path: Path) -> DirectoryLocation:
         """The directory that this mount shows at `path`. `path` is the mount point, or lies below it."""
-        return Spot(self.mount.device, self.root / path.relative_to(self.path))
+        return DirectoryLocation(self.mount.device, self.root / path.relative_to(self.path))
 
 
 class MountTable:
@@ -74,15 +77,15 @@ class MountTable:
         """The mounts at `path`, the uppermost last; without those that a mount over a folder above it hides."""
         return [each for each in self.way_to(path) if each.path == path]
 
-    def spot(self, path: Path) -> Spot | None:
+    def location(self, path: Path) -> DirectoryLocation | None:
         """The directory that `path` leads to. None: its mount is outside the root of this process."""
         way = self.way_to(path)
-        return way[-1].spot(path) if way else None
+        return way[-1].location(path) if way else None
 
-    def spot_below(self, entry: MountEntry) -> Spot | None:
-        """The directory that `entry` is mounted on. None: as for `spot`."""
+    def location_below(self, entry: MountEntry) -> DirectoryLocation | None:
+        """The directory that `entry` is mounted on. None: as for `location`."""
         parent = self._parent(entry)
-        return parent.spot(entry.path) if parent and entry.path.is_relative_to(parent.path) else None
+        return parent.location(entry.path) if parent and entry.path.is_relative_to(parent.path) else None
 
     def hidden_by(self, entry: MountEntry) -> Path | None:
         """The folder above `entry` that somebody has mounted over; None if the path of `entry` leads to it."""

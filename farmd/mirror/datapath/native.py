@@ -7,12 +7,12 @@ import os
 from functools import lru_cache
 from typing import Any
 
-ZONE_BYTES, ZONES = 1 << 16, 1 << 24
-"""The zones in which the receiver notes its writes for a trial (`cext/mirror/pause.c`); not those of the activity log.
+PIECE_BYTES, PIECES = 1 << 16, 1 << 24
+"""The pieces in which the receiver notes its writes for a trial (`cext/mirror/pause.c`).
 
-In a file above 1 TiB, zones that are `ZONES` apart have the same number.
+In a file above 1 TiB, pieces that are `PIECES` apart have the same number.
 """
-MOST_ZONES = 8192
+MOST_PIECES = 8192
 
 
 def library() -> tuple[Any, Any]:
@@ -61,11 +61,11 @@ def pause_received(ms: int) -> None:
     library()[1].receiver_pause(ms)
 
 
-def written_zones() -> list[int]:
-    """The zones of any file that streams have written in this process since the last call.
+def written_pieces() -> list[int]:
+    """The pieces of any file that streams have written in this process since the last call.
 
-    Returns at most `MOST_ZONES` zones. The next call returns the rest.
+    Returns at most `MOST_PIECES` pieces. The next call returns the rest.
     """
     ffi, lib = library()
-    room = ffi.new("uint32_t[]", MOST_ZONES)
-    return list(room[0 : lib.receiver_written(room, MOST_ZONES)])
+    room = ffi.new("uint32_t[]", MOST_PIECES)
+    return list(room[0 : lib.receiver_written(room, MOST_PIECES)])

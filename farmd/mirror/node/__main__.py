@@ -22,7 +22,7 @@ from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
-from farmd.mirror.protocol.commands import News, Tell
+from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.orders import Stop
 
 
@@ -56,7 +56,7 @@ async def _stop_by_signal(agent: Agent) -> None:
             f"again. To stop a module's application here, run `farmctl module stop {name}`; to stop a mirror without a "
             f"module, `farmctl mirror stop {name}`"
         )
-        agent.publish_news(Tell(News.SIGNALLED, text, {}))
+        agent.publish_event(PublishEvent(MirrorEventType.SIGNALLED, text, {}))
     await agent.order(Stop(), ORDER_S)
 
 

@@ -67,7 +67,7 @@ class AddressWatch:
             self._read_at_s = 0.0
             if agent.arbiter_silence() is not None:
                 agent.trouble = ""  # it said that the old arbiter does not answer
-            if now.record.uptodate:
+            if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")
         if control is not None:

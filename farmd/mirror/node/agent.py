@@ -47,7 +47,7 @@ from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
-from farmd.mirror.protocol.arbiter import Occasion
+from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.orders import Order
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
@@ -94,7 +94,9 @@ class Agent:
         self._may_go_on.set()
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
-        self.snapshot.on_lost = lambda why: self.publish_news(do.Tell(do.News.SNAPSHOT_LOST, f"this copy: {why}", {}))
+        self.snapshot.on_lost = lambda why: self.publish_event(
+            do.PublishEvent(do.MirrorEventType.SNAPSHOT_LOST, f"this copy: {why}", {})
+        )
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
         self._children = children = SpareChild(root, files.lock, files.records)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
@@ -111,13 +113,13 @@ class Agent:
 
     async def run(self) -> None:
         """Run until an order stops the agent."""
-        if (record := self.files.record.record) is not None and record.uptodate:
+        if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.follow(record.generation)
         self.snapshot.remove_leftovers()
         self._children.prepare()
         self.peer.listen()
         self._tasks.start(self.throttle.run())
-        self._tasks.start(self.primary.watch(self.publish_news))
+        self._tasks.start(self.primary.watch(self.publish_event))
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -184,7 +186,7 @@ class Agent:
                 self.peer.connect()
             case do.Disconnect():
                 self.peer.drop(command.cause)
-            case do.Say():
+            case do.SendToPeer():
                 self.peer.say_from_core(command.message)
             case do.SetGate():
                 await self.primary.set_gate(command.gate)
@@ -210,11 +212,11 @@ class Agent:
             case do.MarkEverything():
                 await self._mark_everything()
             case do.LogUnsynced() if self.secondary.received:
-                self.journal.cover_unsynced()
+                self.journal.log_unsynced()
             case do.ClearActivityLog():
                 self.journal.clear()
-            case do.Tell():
-                self.publish_news(command)
+            case do.PublishEvent():
+                self.publish_event(command)
             case do.OrderDone():
                 self._answer_order(command.order, self._mount_error)
             case do.OrderRefused():
@@ -236,7 +238,7 @@ class Agent:
     def _persist(self, command: do.Persist) -> None:
         self.files.record.write(command.record)
         self.snapshot.record_written(command.record)
-        if command.record.uptodate or command.record.is_blank:
+        if command.record.consistent or command.record.is_blank:
             self.arbiter.follow(command.record.generation)
 
     async def _ask_arbiter(self, command: do.ClaimRegister | do.ReadRegister) -> None:
@@ -245,7 +247,7 @@ class Agent:
         self._asking.add(command)
         try:
             if isinstance(command, do.ClaimRegister):
-                if command.claim.occasion is Occasion.ALONE:
+                if command.claim.reason is ClaimReason.ALONE:
                     await self._may_go_on.wait()
                 with self.promotion_times.part(do.ClaimRegister):
                     answer = await self.arbiter.claim(command.claim, command.ordered)
@@ -280,7 +282,7 @@ class Agent:
             self.post(on.LocalFailure(str(error)))
             return
         self.is_mounting = False
-        if self.journal.covers_unsynced:
+        if self.journal.logs_unsynced:
             self._tasks.start(self._sync_received())
 
     async def _sync_received(self) -> None:
@@ -380,18 +382,18 @@ class Agent:
         else:
             answer.set_result(None)
 
-    def publish_news(self, news: do.Tell) -> None:
+    def publish_event(self, command: do.PublishEvent) -> None:
         """Write an event into the log, and give it to farmd."""
-        data = {name: str(value) for name, value in news.data.items()}
-        event = {"at": utc_text(), "type": news.news.value, "text": news.text, "data": data}
+        data = {name: str(value) for name, value in command.data.items()}
+        event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
         self.events.append(event)
         self.on_event(event)
-        if news.news is do.News.STEPPED_DOWN:
+        if command.kind is do.MirrorEventType.STEPPED_DOWN:
             why = f" ({self.trouble})" if self.trouble else ""
-            self.trouble = f"{news.text}{why}; promote the other node, or this one when that is mended"
-        elif news.news in (do.News.PRIMARY, do.News.SECONDARY, do.News.ALONE):
+            self.trouble = f"{command.text}{why}; promote the other node, or this one when that is mended"
+        elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
             self.trouble = ""
-        _log.info("%s: %s", news.news.value, news.text)
+        _log.info("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:
         _log.error("a task failed", exc_info=error)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from farmd.base.errors import KernelError
-from farmd.mirror.datapath.confine import start_alone
+from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.background import MESSAGE_BYTES, Message
 
@@ -46,7 +46,7 @@ class ChildProcess:
         ours.setblocking(False)
         with theirs:
             command = [sys.executable, "-P", "-m", "farmd.mirror.node.worker", "--control", str(theirs.fileno())]
-            return cls(start_alone(command, [theirs.fileno(), *inherited]), ours)
+            return cls(start_in_pid_namespace(command, [theirs.fileno(), *inherited]), ours)
 
     @property
     def pid(self) -> int:

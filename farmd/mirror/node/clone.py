@@ -22,7 +22,7 @@ from farmd.base.durable import write_all
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import IMAGE_FILE
-from farmd.mirror.datapath.native import ZONE_BYTES, ZONES
+from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 
 _BLOCK_BYTES = 1 << 20
@@ -95,17 +95,17 @@ class DirectoryClone:
 
 
 class ImageClone(DirectoryClone):
-    """A clone of a directory in image mode. Without shared blocks, later rounds copy only the zones in `written`."""
+    """A clone of a directory in image mode. Without shared blocks, later rounds copy only the pieces in `written`."""
 
     def __init__(self, source: Path, place: Path) -> None:
         super().__init__(source, place)
         self.written: set[int] = set()
-        """The caller adds the zones that have changed since the previous round began."""
+        """The caller adds the pieces that have changed since the previous round began."""
 
     def follow(self) -> None:
         """One round. Raises OSError."""
         source, target = self._source / IMAGE_FILE, self.place / IMAGE_FILE
-        zones, self.written = sorted(self.written), set()
+        pieces, self.written = sorted(self.written), set()
         if self.shares:
             _copy_file(source, target, shares=True)
             return
@@ -113,33 +113,33 @@ class ImageClone(DirectoryClone):
         with scoped(os.open(source, os.O_RDONLY)) as old, scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
             size = os.fstat(old).st_size
             os.ftruncate(new, size)
-            changed = (at for zone in zones for at in range(zone * ZONE_BYTES, size, ZONES * ZONE_BYTES))
-            _copy_zones(old, new, _zones_with_data(old) if is_new else changed)
+            changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
+            _copy_pieces(old, new, _pieces_with_data(old) if is_new else changed)
 
 
-def _zones_with_data(fd: int) -> Iterator[int]:
-    """The offset of each zone that holds data."""
+def _pieces_with_data(fd: int) -> Iterator[int]:
+    """The offset of each piece that holds data."""
     at = 0
     while True:
         try:
-            at = os.lseek(fd, at, os.SEEK_DATA) // ZONE_BYTES * ZONE_BYTES
+            at = os.lseek(fd, at, os.SEEK_DATA) // PIECE_BYTES * PIECE_BYTES
         except OSError as error:
             if error.errno == errno.ENXIO:
                 return
             raise
         yield at
-        at += ZONE_BYTES
+        at += PIECE_BYTES
 
 
-def _copy_zones(old: int, new: int, places: Iterable[int]) -> None:
-    """Copy the zones at `places`, but write no zeros over zeros.
+def _copy_pieces(old: int, new: int, places: Iterable[int]) -> None:
+    """Copy the pieces at `places`, but write no zeros over zeros.
 
-    After `fstrim` all free zones count as written. Writing them all would fill the disk.
+    After `fstrim` all free pieces count as written. Writing them all would fill the disk.
     """
-    zeros = bytes(ZONE_BYTES)
+    zeros = bytes(PIECE_BYTES)
     for at in places:
-        data = os.pread(old, ZONE_BYTES, at)
-        if data != zeros or os.pread(new, ZONE_BYTES, at) != zeros:
+        data = os.pread(old, PIECE_BYTES, at)
+        if data != zeros or os.pread(new, PIECE_BYTES, at) != zeros:
             write_all(new, data, at)
 
 

@@ -18,7 +18,7 @@ from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
-from farmd.mirror.resync.second_look import look_again
+from farmd.mirror.resync.recheck import paths_to_recheck
 
 _NAMES_SHOWN = 500
 _LOOKS = 3
@@ -127,10 +127,10 @@ class Comparisons:
         counters, found = await self._compare_all(PassMode.VERIFY)
         if not found:
             return counters, []
-        names = look_again(found, self._resync.root)
+        names = paths_to_recheck(found, self._resync.root)
         for look in range(1, _LOOKS + 1):
             try:
-                again, found = await self._look_again(epoch, names, repair=repair)
+                again, found = await self._recheck(epoch, names, repair=repair)
                 break
             except TimedOut:
                 if look == _LOOKS or self._repair_is_open:
@@ -148,13 +148,13 @@ class Comparisons:
         finally:
             self._resync.running = None
 
-    async def _look_again(
+    async def _recheck(
         self, epoch: int, names: tuple[bytes, ...], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
         resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
         try:
             async with asyncio.timeout(freeze_s), changes_frozen(primary):
-                await primary.settle()
+                await primary.await_acks()
                 resync.running = RunningWork("repair" if repair else "verify", freezes_changes=True)
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)

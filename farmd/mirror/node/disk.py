@@ -16,7 +16,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.protocol.events import DiskRoom, LocalFailure
+from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECORDS = "records"
@@ -77,9 +77,9 @@ def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
 
 
 async def watch_room(
-    config: MirrorConfig, folder: Path, image: Image | None, post: Callable[[DiskRoom | LocalFailure], None]
+    config: MirrorConfig, folder: Path, image: Image | None, post: Callable[[DiskSpace | LocalFailure], None]
 ) -> None:
-    """Post DiskRoom when a disk of the replicated directories becomes full, and when it has room again.
+    """Post DiskSpace when a disk of the replicated directories becomes full, and when it has room again.
 
     Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it anew.
     While the disk is full, post no LocalFailure: programs can still read, and a new mount would become read-only again.
@@ -89,7 +89,7 @@ async def watch_room(
         with contextlib.suppress(OSError):  # the processes that use the disk report that it failed
             if (is_full := any(map(_has_no_room, places))) != was_full:
                 was_full = is_full
-                post(DiskRoom(is_full))
+                post(DiskSpace(is_full))
             if not is_full and image is not None and image.is_read_only():
                 post(LocalFailure("the file system in its image became read-only, as after a full disk"))
         await asyncio.sleep(_LOOK_S)

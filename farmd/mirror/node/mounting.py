@@ -16,8 +16,8 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.handles import scoped
-from farmd.mirror.changelog.inodepaths import names_of
-from farmd.mirror.changelog.logkeeper import LogKeeper
+from farmd.mirror.activitylog.inodepaths import names_of
+from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.filesystem import (
@@ -50,7 +50,7 @@ class Mounting:
             "go-alone": lambda _, __: self._fs.go_alone(),
             "refuse": lambda _, __: self._fs.refuse(),
             "detach": lambda _, __: self._fs.detach(),
-            "settle": lambda order, _: self._fs.settle(order.get("timeout_ms", 10_000)),
+            "settle": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
@@ -104,7 +104,7 @@ class Mounting:
                 bytes.fromhex(log["mirror"]),
                 tell=self._tell,
                 failed=lambda why: self._send({"event": "log-failed", "text": why}),
-                covers_unsynced=bool(log.get("covers_unsynced")),
+                logs_unsynced=bool(log.get("covers_unsynced")),
             )
         except BaseException:
             fs.unmount(force=True)
@@ -137,7 +137,7 @@ class Mounting:
     def _begin_resync(self, order: Message, fds: list[int]) -> None:
         """Start a resync from the log. `fds`: its own socket, and that of the stream, which is attached at the end."""
         self._rate_bytes_s = order["rate_bytes_s"]
-        self._sending.begin(lambda zones, stream: self._run_resync(order, socket.socket(fileno=zones), stream), *fds)
+        self._sending.begin(lambda link, stream: self._run_resync(order, socket.socket(fileno=link), stream), *fds)
 
     def _end_resync(self, _: Message, __: list[int]) -> None:
         """Abort the resync: the agent knows that the peer is gone. The connection may notice that much later."""
@@ -162,7 +162,7 @@ class Mounting:
         The data path identifies a file to a new peer by name. The search may take long, so it runs first while
         applications write, and again when changes are frozen.
         """
-        if wanted := self._fs.nameless():
+        if wanted := self._fs.unknown_names():
             for path in names_of(self._root, wanted, lambda path: excludes(self._excluded, path))[0]:
                 self._fs.look_up(path)
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The journal (the activity log's file) of a node that has nothing mounted, and two marker files beside it.
 
-While the directory is mounted, the data path's process writes the journal (`farmd.mirror.changelog.logkeeper`). At
+While the directory is mounted, the data path's process writes the journal (`farmd.mirror.activitylog.logkeeper`). At
 other times the agent itself reads and replaces it, as the core commands.
 """
 
@@ -13,9 +13,9 @@ import os
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
-from farmd.mirror.changelog.journal import JournalDamaged
-from farmd.mirror.changelog.journalfile import clear, load
-from farmd.mirror.changelog.zones import Bitmap
+from farmd.mirror.activitylog.journal import JournalDamaged
+from farmd.mirror.activitylog.journalfile import clear, load
+from farmd.mirror.activitylog.zones import Bitmap
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
@@ -50,7 +50,7 @@ class NodeJournal:
         self.path = folder / FILE
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
-        self.covers_unsynced = False
+        self.logs_unsynced = False
         """The journal says "everything" only because this node has not synced what it received as secondary."""
 
     def recover(self, *, is_new: bool) -> bool:
@@ -72,7 +72,7 @@ class NodeJournal:
     def clear(self) -> None:
         """Begin an empty journal and remove the marks: both copies are equal."""
         clear(self.path, self.owner)
-        self.covers_unsynced = False
+        self.logs_unsynced = False
         self.clear_must_compare_all()
         if self.is_untrusted:
             self._untrusted.unlink()
@@ -101,7 +101,7 @@ class NodeJournal:
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""
         clear(self.path, self.owner, Bitmap(everything=True))
-        self.covers_unsynced = False
+        self.logs_unsynced = False
         self.clear_must_compare_all()
 
     def set_must_compare_all(self) -> None:
@@ -115,7 +115,7 @@ class NodeJournal:
             self._repair_mark.unlink()
             sync_folder(self.path.parent)
 
-    def cover_unsynced(self) -> None:
+    def log_unsynced(self) -> None:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
 
         A power loss could take that data, and no log names it. The caller begins to sync the copy at once, which takes
@@ -129,7 +129,7 @@ class NodeJournal:
         if not bitmap.everything:
             bitmap.everything = True
             clear(self.path, self.owner, bitmap)
-            self.covers_unsynced = True
+            self.logs_unsynced = True
 
     @property
     def must_compare_all(self) -> bool:

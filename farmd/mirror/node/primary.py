@@ -24,7 +24,7 @@ from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import News, Tell
+from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     CopyTouched,
@@ -105,7 +105,7 @@ class PrimarySide:
             "peer_ms": int(self._config.peer_timeout_s * 1000),
         }
         journal = self._journal
-        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "covers_unsynced": journal.covers_unsynced}
+        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "covers_unsynced": journal.logs_unsynced}
         try:
             await child.do("mount", settings=settings, log=log)
         except FarmError:
@@ -177,7 +177,7 @@ class PrimarySide:
                 await asyncio.sleep(0.1)
         self._post(ServingEnded())
 
-    async def watch(self, tell: Callable[[Tell], None]) -> None:
+    async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
         """Every second, check the covers and a primary's directory, and mount again what was unmounted."""
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -186,7 +186,7 @@ class PrimarySide:
                     await self.keep_covered()
                 for path in await self._mount_again():
                     text = f"{path} was unmounted by somebody while this node is primary; it is mounted again"
-                    tell(Tell(News.MOUNTED_AGAIN, text, {"path": path}))
+                    publish(PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             except (FarmError, OSError) as error:
                 self._post(LocalFailure(str(error)))
 
@@ -269,10 +269,10 @@ class PrimarySide:
         await self._data_path().do("freeze")
 
     async def thaw(self) -> None:
-        """Resume changes."""
+        """Thaw changes."""
         await self._do_if_mounted("thaw")
 
-    async def settle(self) -> None:
+    async def await_acks(self) -> None:
         """Wait until the peer has applied every change. Raises TimeoutError."""
         try:
             await self._data_path().do("settle", timeout_ms=int(self._config.freeze_s * 1000))
@@ -281,7 +281,7 @@ class PrimarySide:
 
     async def received_is_synced(self) -> None:
         """What this node received before its promotion is on its disk now: the activity log need not cover it."""
-        self._journal.covers_unsynced = False
+        self._journal.logs_unsynced = False
         await self._do_if_mounted("log", received_is_synced=True)
 
     async def mark_everything(self) -> None:
@@ -304,13 +304,13 @@ class PrimarySide:
         return bool((await self._data_path().do("log"))["everything"])
 
     async def resync_from_log(
-        self, zones: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
+        self, link: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
     ) -> Message:
         """Send the peer what the activity log names, then attach the stream. Raises LogWrong, FarmError."""
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
         ended = self._begins("resync")
-        await child.do("resync", zones.fileno(), stream.fileno(), session=token, epoch=epoch, **pace, **self._tls)
+        await child.do("resync", link.fileno(), stream.fileno(), session=token, epoch=epoch, **pace, **self._tls)
         try:
             result = await ended
         except asyncio.CancelledError:

@@ -32,7 +32,7 @@ from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
-from farmd.mirror.datapath.native import pause_received, written_zones
+from farmd.mirror.datapath.native import pause_received, written_pieces
 from farmd.mirror.node.background import Background, Message
 from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
@@ -62,7 +62,7 @@ class Receiving:
             "receive-resync": self._receive_resync,
             "receive": lambda order, fds: self._streaming.begin(lambda fd: self._apply(fd, order), fds[0]),
             "hold": lambda order, _: pause_received(order["ms"]),
-            "written": lambda _, __: {"zones": written_zones()},
+            "written": lambda _, __: {"zones": written_pieces()},
         }
 
     def stop(self) -> None:

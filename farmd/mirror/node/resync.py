@@ -156,14 +156,14 @@ class Resync:
     async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
         self.running = RunningWork("resync from the log")
         try:
-            zones_token, token = _token(), _token()
+            log_token, token = _token(), _token()
             # Announce the stream first. That tells the target to replace its receiving process before the resync.
             self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
-            self._peer.say({KIND: "announce", "kind": "zones", "token": zones_token, "shape": self.config.shape})
-            async with self._awaited(zones_token):
-                zones = await self._peer.call(ConnectionKind.ZONES, zones_token)
-                with zones, await self._peer.call(ConnectionKind.STREAM, token) as stream:
-                    result = await primary.resync_from_log(zones, stream, token, epoch, self._rate)
+            self._peer.say({KIND: "announce", "kind": "zones", "token": log_token, "shape": self.config.shape})
+            async with self._awaited(log_token):
+                link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
+                with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
+                    result = await primary.resync_from_log(link, stream, token, epoch, self._rate)
             self.last = {"plan": "log", "passes": result["rounds"], "bytes_moved": result["bytes_moved"]}
             self.last |= {"names": result["files"], "seconds": result["seconds"]}
         finally:
@@ -239,7 +239,7 @@ class Resync:
                 | {"mode": int(mode), "passes": int(reads), "probe": probe, "shape": self.config.shape}
                 | {"only": only is not None}
             )
-            sock = await self._peer.call(ConnectionKind.BULK, token)
+            sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
             options = Options(Path(through(self.root)), self._records / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
             checksum_pass = self._checksum_pass = ChecksumPass(options)

@@ -139,9 +139,9 @@ class SecondarySide:
         await self._following().do("hold", ms=ms)
 
     async def written(self) -> Message:
-        """The `zones` that the stream has written since the last call (`native.written_zones`). Raises as `pause`.
+        """The pieces that the stream has written since the last call, under the key `zones`. Raises as `pause`.
 
-        The answer's `turn` rises when a resync, a repair or a new stream begins. The zones then miss some changes.
+        The answer's `turn` rises when a resync, a repair or a new stream begins. The pieces then miss some changes.
         """
         turn = self._turn
         return {"zones": (await self._following().do("written"))["zones"], "turn": turn}
@@ -175,9 +175,9 @@ class SecondarySide:
         if token not in self._announced or token not in self._unmatched:
             return
         message, (kind, sock) = self._announced.pop(token), self._unmatched.pop(token)
-        changes = kind is not ConnectionKind.BULK or message["mode"] == PassMode.SYNC
+        changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.SYNC
         refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
-        if kind.name.lower() != message["kind"] or (changes and not self.receiving):
+        if kind.wire_name != message["kind"] or (changes and not self.receiving):
             refusal = "this node does not receive now"
         if refusal:
             sock.close()
@@ -185,7 +185,7 @@ class SecondarySide:
         elif kind is ConnectionKind.STREAM:
             self.received = True
             self._tasks.start(self._receive_stream(sock, message))
-        elif kind is ConnectionKind.ZONES:
+        elif kind is ConnectionKind.LOG_RESYNC:
             self.received = True
             self._tasks.start(self._receive_resync(sock, message))
         else:

@@ -88,7 +88,7 @@ class CopySnapshot:
 
     def record_written(self, record: MirrorRecord) -> None:
         """The agent has written `record`. If the copy is up to date again, remove the snapshot."""
-        if not record.uptodate:
+        if not record.consistent:
             return
         self.begin_change()
         self.lost = ""

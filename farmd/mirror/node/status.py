@@ -49,7 +49,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "barred": bool(agent.peer.barred),
         "trouble": agent.trouble or agent.peer.trouble,
         "generation": str(status.record.generation),
-        "uptodate": status.record.uptodate,
+        "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
         "can_go_back": agent.can_go_back,
         "split": status.split_brain,
@@ -86,7 +86,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "trouble": agent.peer.trouble,
         "address": agent.config.peer,
         "primary": hello.primary if hello else None,
-        "uptodate": hello.uptodate if hello else None,
+        "uptodate": hello.consistent if hello else None,
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
     }
@@ -97,12 +97,12 @@ def _newer(agent: Agent) -> str | None:
     mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
-    return newer(mine.generation if mine.uptodate else None, theirs.generation if theirs.uptodate else None)
+    return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 
 def _snapshot(agent: Agent, phase: MirrorPhase) -> str:
     """Tell people whether a half-synced copy has a snapshot of its last whole state."""
-    if agent.core.record.uptodate or agent.core.record.generation == BLANK:
+    if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:
         return f"; its last whole state ({kept.generation}) is kept: promote --accept stale takes it back"

@@ -2,7 +2,7 @@
 """`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's copy.
 
 An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
-then: beside the mirror, cut off from the network (`trialroom`), and on a clone that is thrown away.
+then: beside the mirror, cut off from the network (`sandbox`), and on a clone that is thrown away.
 
     FOLDER/trial-wanted   what to do, written by farmd
     FOLDER/trial-running  that file, renamed while the trial runs. After a crash the next run only removes the clones
@@ -33,10 +33,10 @@ from farmd.base.line import Line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
-from farmd.mirror.datapath.native import MOST_ZONES
+from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
+from farmd.mirror.node.sandbox import Sandbox
 from farmd.mirror.node.snapshot import beside
-from farmd.mirror.node.trialroom import TrialRoom
 
 _CLONE = "trial"
 _MOST_WORDS = 300
@@ -49,7 +49,7 @@ _PAUSE_S, _PAUSES = 0.8, 3
 _ROOM = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
-    *(sys.executable, "-P", "-m", "farmd.mirror.node.trialroom"),
+    *(sys.executable, "-P", "-m", "farmd.mirror.node.sandbox"),
 )
 
 
@@ -84,8 +84,8 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
     log = folder / "trial.log"
     with log.open("wb") as output, ExitStack() as devices:
         places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
-        room = TrialRoom(wanted["script"], wanted["environment"], wanted["within_s"], places)
-        question = json.dumps(asdict(room)).encode()
+        sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places)
+        question = json.dumps(asdict(sandbox)).encode()
         ended = subprocess.run(_ROOM, input=question, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
     told = json.loads(ended.stdout) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
@@ -101,7 +101,7 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
         return os.readlink(f"/proc/self/fd/{devices.enter_context(scoped(loop_on(file)))}")
 
 
-class _WrittenZones:
+class _WrittenPieces:
     """Tells the clone of an image where the stream has written."""
 
     def __init__(self, line: Line, clone: DirectoryClone) -> None:
@@ -116,7 +116,7 @@ class _WrittenZones:
                 raise Refused("this copy", "a resync has changed it while it was cloned", "Try again")
             self._turn = told["turn"]
             self._clone.written.update(told["zones"])
-            if len(told["zones"]) < MOST_ZONES:
+            if len(told["zones"]) < MOST_PIECES:
                 return
 
 
@@ -129,16 +129,16 @@ async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
     if line is None:
         raise DaemonUnreachable("the mirror's agent", "it does not run", "See `farmctl mirror status`")
     listening = asyncio.create_task(line.listen(lambda _: None))
-    zones = _WrittenZones(line, clones[0])
+    pieces = _WrittenPieces(line, clones[0])
     try:
         for _ in range(_MOST_ROUNDS):
-            await zones.fetch()
+            await pieces.fetch()
             if await _round(clones, _PATIENT) < _SHORT_S:
                 break
         for _ in range(_PAUSES):
             began_s = time.monotonic()
             await line.ask("hold", ms=int(_PAUSE_S * 1000))
-            await zones.fetch()
+            await pieces.fetch()
             await _round(clones, _URGENT)
             took_s = time.monotonic() - began_s
             await line.ask("hold", ms=0)

@@ -27,7 +27,7 @@ FILE_BYTES = _FILE.size + _CRC.size
 NOBODY = NodeId(255)
 
 
-class Occasion(StrEnum):
+class ClaimReason(StrEnum):
     """Why a node claims the register."""
 
     START = "start"
@@ -46,7 +46,7 @@ class Claim:
 
     expected: Generation
     new: Generation
-    occasion: Occasion
+    reason: ClaimReason
     forced: bool = False
     """Grant `new` even if the register does not hold `expected`, provided that the register's epoch is lower."""
 
@@ -89,7 +89,7 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
     `ordered`: the claim carries out an order to promote, which is the administrator's word that the other node is not
     primary. Without such an order only a primary that lost its peer may change the register.
     """
-    if register.generation != claim.new and not ordered and claim.occasion is not Occasion.ALONE:
+    if register.generation != claim.new and not ordered and claim.reason is not ClaimReason.ALONE:
         return RegisterAnswer(False, register)
     return decide(register, claim, node)
 

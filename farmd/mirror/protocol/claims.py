@@ -9,12 +9,12 @@ if none is open.
 from __future__ import annotations
 
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Claim, Occasion, Register, RegisterAnswer
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Disconnect,
     LogUnsynced,
-    News,
+    MirrorEventType,
     ReadRegister,
     StartServing,
     StopReceiving,
@@ -27,13 +27,13 @@ from farmd.mirror.protocol.refusals import denied
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
-def claim_register(state: MirrorState, now_ns: int, occasion: Occasion) -> None:
+def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:
     """Repeat the open claim, or make one and record that the peer may be stale (rule 3 in `core`)."""
     record = state.record
     if record.claim is None:
         generation = record.generation
         new = Generation(generation.epoch + 1, state.draw_tag())
-        state.persist(claim=Claim(generation, new, occasion), peer_stale=True)
+        state.persist(claim=Claim(generation, new, reason), peer_stale=True)
     ask_arbiter(state, now_ns)
 
 
@@ -63,18 +63,18 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
     if answer.granted:
         _granted(state, now_ns, answered)
     elif state.phase is MirrorPhase.PRIMARY and answered.forced and state.gate is AckGate.ALONE:
-        claim_by_force(state, now_ns, Occasion.ALONE, answer.register)  # safe: the peer has no whole copy
+        claim_by_force(state, now_ns, ClaimReason.ALONE, answer.register)  # safe: the peer has no whole copy
     elif state.phase is MirrorPhase.PRIMARY and answer.register.generation == state.record.generation:
         # The register names this node's generation, so nobody took over. This node claimed it only because an older
         # reading had said that the register was lost.
         state.persist(claim=None)
         if state.io_suspended:
-            claim_register(state, now_ns, Occasion.ALONE)
+            claim_register(state, now_ns, ClaimReason.ALONE)
     elif state.phase is MirrorPhase.PRIMARY:
         state.persist(claim=None)
         step_down(state, f"{state.peer_name} has taken over, says the arbiter")
     elif state.phase is MirrorPhase.CLAIMING and state.accepts(Accept.STALE):
-        claim_by_force(state, now_ns, Occasion.START, answer.register)
+        claim_by_force(state, now_ns, ClaimReason.START, answer.register)
     else:
         _denied(state, answer.register)
 
@@ -112,18 +112,18 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
     """Claim a register that has lost this primary's generation. The claim is denied if it has changed since."""
     new = Generation(state.record.generation.epoch + 1, state.draw_tag())
-    state.persist(claim=Claim(register.generation, new, Occasion.ALONE), peer_stale=True)
+    state.persist(claim=Claim(register.generation, new, ClaimReason.ALONE), peer_stale=True)
     ask_arbiter(state, now_ns)
 
 
 def announce_generation(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
     """Say `Done` to a peer that has all data.
 
-    `lost`: a register that has lost this node's generation. This node claims it when the peer has answered `UpToDate`.
+    `lost`: a register that has lost this node's generation. This node claims it after the peer's `Consistent`.
     """
     state.peer_sync, state.lost_register = PeerSync.CONFIRMING, lost
     state.peer_due_ns = now_ns + state.settings.answer_ns
-    state.say(Done(state.record.generation, state.record.history))
+    state.send(Done(state.record.generation, state.record.history))
 
 
 def drop_outdated_claim(state: MirrorState) -> None:
@@ -146,7 +146,7 @@ def step_down(state: MirrorState, why: str) -> None:
         state.out.append(Disconnect(state.session, why))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
     state.step_down_at_ns = state.peer_due_ns = FAR_NS
-    state.tell(News.STEPPED_DOWN, f"this node serves no more: {why}", cause=why)
+    state.publish(MirrorEventType.STEPPED_DOWN, f"this node serves no more: {why}", cause=why)
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
@@ -159,14 +159,18 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
         state.set_gate(AckGate.CLOSED)
         state.out.append(StopServing(drain=False))
         # Tell the peer first: the record may be on the disk that failed.
-        state.say(Resigned(state.record.generation, handover=True))
+        state.send(Resigned(state.record.generation, handover=True))
         state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
-        state.persist(uptodate=False, was_primary=False)
-        state.tell(News.DISK_FAILED, f"{text}. {state.peer_name} is told to take over", cause=text)
+        state.persist(consistent=False, was_primary=False)
+        state.publish(MirrorEventType.DISK_FAILED, f"{text}. {state.peer_name} is told to take over", cause=text)
     elif is_log:
         step_down(state, text)
     elif not state.disk_failed:
-        state.tell(News.DISK_FAILED, f"{text}. This node stays primary: {state.peer_name} is not in sync", cause=cause)
+        state.publish(
+            MirrorEventType.DISK_FAILED,
+            f"{text}. This node stays primary: {state.peer_name} is not in sync",
+            cause=cause,
+        )
     state.disk_failed = True
 
 
@@ -192,7 +196,9 @@ def _go_on(state: MirrorState, now_ns: int) -> None:
         announce_generation(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.
     elif state.peer_sync is not PeerSync.CONFIRMING and state.gate is not AckGate.ALONE:
         state.set_gate(AckGate.ALONE)
-        state.tell(News.ALONE, f"going on without {state.peer_name}: what changes is noted for its return")
+        state.publish(
+            MirrorEventType.ALONE, f"going on without {state.peer_name}: what changes is noted for its return"
+        )
 
 
 def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
@@ -203,22 +209,22 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     # A forced claim may skip generations that the activity log does not cover. So the node drops its bases (rule 9 in
     # `core`), and the next resync compares everything.
     skipped = {"bases": frozenset[Generation]()} if claim.forced else {}
-    state.begin_generation(now_ns, claim, cause, uptodate=True, was_primary=True, **skipped)
+    state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **skipped)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())
-    state.tell(News.PRIMARY, "this node is primary", generation=str(claim.new), cause=str(cause))
+    state.publish(MirrorEventType.PRIMARY, "this node is primary", generation=str(claim.new), cause=str(cause))
     if state.promotion is not None:
         state.done(state.promotion)
         state.promotion = None
 
 
-def claim_by_force(state: MirrorState, now_ns: int, occasion: Occasion, register: Register | None = None) -> None:
+def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
     """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no whole copy."""
     mine = state.record.generation
     seen = register.generation.epoch if register else 0
     new = Generation(max(seen, mine.epoch) + 1, state.draw_tag())
-    state.persist(claim=Claim(mine, new, occasion, forced=True), peer_stale=True)
+    state.persist(claim=Claim(mine, new, reason, forced=True), peer_stale=True)
     ask_arbiter(state, now_ns)
 
 

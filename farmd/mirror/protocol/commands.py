@@ -58,7 +58,7 @@ class Disconnect:
 
 
 @dataclass(frozen=True, slots=True)
-class Say:
+class SendToPeer:
     """Send a message to the peer, after all earlier ones of this connection. Do nothing if the connection is over.
 
     Messages and data have separate connections, so either may overtake the other. `Done` still comes after the data of
@@ -162,8 +162,8 @@ class Verify:
     repair: bool
 
 
-class News(StrEnum):
-    """Kinds of events, for people and for scripts."""
+class MirrorEventType(StrEnum):
+    """Kinds of the events that people and scripts are told of. These are not the core's inputs in `events`."""
 
     STARTED = "mirror.started"
     PRIMARY = "mirror.primary"
@@ -187,10 +187,10 @@ class News(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
+class PublishEvent:
     """Report an event: one sentence for people, and the same as JSON-ready data."""
 
-    news: News
+    kind: MirrorEventType
     text: str
     data: dict[str, object]
 
@@ -222,7 +222,7 @@ Command = (
     | ReadRegister
     | Connect
     | Disconnect
-    | Say
+    | SendToPeer
     | SetGate
     | StartServing
     | StopServing
@@ -235,7 +235,7 @@ Command = (
     | Flush
     | ClearActivityLog
     | Verify
-    | Tell
+    | PublishEvent
     | OrderDone
     | OrderRefused
     | StopAgent

@@ -54,14 +54,14 @@ from dataclasses import replace
 
 from farmd.mirror.protocol import claims, execution, resigning, source, target
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Command, Connect, Disconnect, News, Recover, StopAgent
+from farmd.mirror.protocol.commands import Command, Connect, Disconnect, MirrorEventType, Recover, StopAgent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
     CopyIsIntact,
     CopyTouched,
     DiskFailed,
-    DiskRoom,
+    DiskSpace,
     Event,
     Flushed,
     LocalFailure,
@@ -78,7 +78,7 @@ from farmd.mirror.protocol.events import (
 )
 from farmd.mirror.protocol.generation import knows
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
-from farmd.mirror.protocol.messages import BecomeTarget, Done, Hello, MirrorMessage, Resigned, TargetReady, UpToDate
+from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import listed, wrong_role
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
@@ -129,16 +129,16 @@ class MirrorCore:
                 resigning.on_serving_ended(state)
             case VerifyEnded():
                 counts = {"differences": event.differences, "not_compared": event.not_compared}
-                state.tell(News.VERIFIED, _verdict(event), **counts)
+                state.publish(MirrorEventType.VERIFIED, _verdict(event), **counts)
             case LocalFailure():
                 self._on_failure(event.cause)
             case PeerSlow():
-                state.tell(News.PEER_SLOW, event.cause)
+                state.publish(MirrorEventType.PEER_SLOW, event.cause)
             case CopyIsIntact():
                 target.on_restored(state, event)
             case CopyTouched():
                 target.on_touched(state, event.path)
-            case DiskRoom():
+            case DiskSpace():
                 target.on_room(state, is_full=event.is_full)
                 if not event.is_full:
                     source.on_room(state)
@@ -204,7 +204,7 @@ class MirrorCore:
         if state.record.claim is not None:
             claims.ask_arbiter(state, now_ns)
         state.out.append(Connect())
-        state.tell(News.STARTED, "this node has started", generation=str(state.record.generation))
+        state.publish(MirrorEventType.STARTED, "this node has started", generation=str(state.record.generation))
 
     def _on_connected(self, now_ns: int, session: int) -> None:
         state = self._state
@@ -241,7 +241,7 @@ class MirrorCore:
                     state.missed_no_writes = False
                 if state.peer_sync is PeerSync.NONE:
                     # This node waited for the `Hello`, so clear the deadline. During a resync the node waits for
-                    # `TargetReady` or `UpToDate` instead, and keeps the deadline.
+                    # `TargetReady` or `Consistent` instead, and keeps the deadline.
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
             case BecomeTarget():
@@ -252,8 +252,8 @@ class MirrorCore:
                 source.on_ready(state)
             case Done():
                 target.on_done(state, message)
-            case UpToDate():
-                source.on_uptodate(state, now_ns, message)
+            case Consistent():
+                source.on_consistent(state, now_ns, message)
             case Resigned():
                 target.on_resigned(state, now_ns, message)
 
@@ -272,10 +272,14 @@ class MirrorCore:
             claims.on_disk_failed(state, cause, is_log=event.is_log)
             return
         state.disk_failed = True
-        if state.record.was_primary or not state.record.uptodate:
+        if state.record.was_primary or not state.record.consistent:
             return
-        state.persist(uptodate=False)
-        state.tell(News.DISK_FAILED, f"the disk of this copy failed: {cause}. All of it will be compared", cause=cause)
+        state.persist(consistent=False)
+        state.publish(
+            MirrorEventType.DISK_FAILED,
+            f"the disk of this copy failed: {cause}. All of it will be compared",
+            cause=cause,
+        )
         target.on_lost(state)
         if state.session is not None:
             state.out.append(Disconnect(state.session, cause))
@@ -301,7 +305,9 @@ class MirrorCore:
         elif result is HandshakeResult.SOURCE and state.phase is MirrorPhase.PRIMARY and state.peer_hello is not None:
             source.begin_resync(state, now_ns, state.peer_hello)
         elif result is HandshakeResult.FOREIGN and state.session is not None:
-            state.tell(News.PEER_REFUSED, "the peer is a node of another mirror, or has this node's own number")
+            state.publish(
+                MirrorEventType.PEER_REFUSED, "the peer is a node of another mirror, or has this node's own number"
+            )
             state.out.append(Disconnect(state.session, "foreign mirror"))
         self._note_split(result is HandshakeResult.SPLIT_BRAIN)
 
@@ -310,7 +316,7 @@ class MirrorCore:
         if split and not state.split_brain and state.peer_hello is not None:
             mine, theirs = listed(state.record.history), listed(state.peer_hello.history)
             text = f"split brain: this node has {mine}; {state.peer_name} has {theirs}. Choose which to give up"
-            state.tell(News.SPLIT_BRAIN, text, mine=mine, theirs=theirs)
+            state.publish(MirrorEventType.SPLIT_BRAIN, text, mine=mine, theirs=theirs)
         if state.peer_hello is not None:
             state.split_brain = split
 

@@ -34,7 +34,7 @@ class PeerConnected:
 
 @dataclass(frozen=True, slots=True)
 class PeerSaid:
-    """The peer sent a message over this connection. `Say` explains how messages and data are ordered."""
+    """The peer sent a message over this connection. `SendToPeer` explains how messages and data are ordered."""
 
     session: int
     message: MirrorMessage
@@ -131,7 +131,7 @@ class CopyIsIntact:
 
 
 @dataclass(frozen=True, slots=True)
-class DiskRoom:
+class DiskSpace:
     """This copy's disk has become full, or has room again."""
 
     is_full: bool
@@ -159,7 +159,7 @@ Event = (
     | VerifyEnded
     | LocalFailure
     | DiskFailed
-    | DiskRoom
+    | DiskSpace
     | CopyTouched
     | CopyIsIntact
     | PeerSlow

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from farmd.base.errors import Refused
 from farmd.mirror.protocol import claims, refusals, resigning, source
-from farmd.mirror.protocol.arbiter import Occasion, Register
+from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
 from farmd.mirror.protocol.generation import BLANK, knows
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop, VerifyOrder
@@ -40,11 +40,11 @@ def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
         return
     state.promotion, state.phase = order, MirrorPhase.CLAIMING
     record = state.record
-    if record.claim is None and (not record.uptodate or order.accept is Accept.FIRST):
+    if record.claim is None and (not record.consistent or order.accept is Accept.FIRST):
         # This copy does not fulfil rule 2 in `core`: only the administrator's word makes it the mirror's data.
-        claims.claim_by_force(state, now_ns, Occasion.START)
+        claims.claim_by_force(state, now_ns, ClaimReason.START)
     else:
-        claims.claim_register(state, now_ns, Occasion.START)
+        claims.claim_register(state, now_ns, ClaimReason.START)
 
 
 def _refusal(state: MirrorState, order: Promote) -> Refused | None:
@@ -82,7 +82,7 @@ def _refusal_by_own_register(state: MirrorState) -> Refused | None:
     That arbiter's register is this node's own. It does not show what the peer did meanwhile.
     """
     record, theirs = state.record, state.peer_hello
-    if theirs is not None and theirs.uptodate and knows(theirs.history[:-1], record.generation):
+    if theirs is not None and theirs.consistent and knows(theirs.history[:-1], record.generation):
         return refusals.denied(state, Register(theirs.generation, theirs.node))
     peer_has_copy = theirs is not None and theirs.generation != BLANK
     if state.missed_no_writes or record.peer_stale or peer_has_copy:
@@ -119,6 +119,6 @@ def _give_up(state: MirrorState, order: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         state.refuse(order, refusals.wrong_role("resync --give-up", str(state.phase), "Demote this node first."))
         return
-    state.persist(generation=BLANK, uptodate=False, history=(), bases=frozenset(), claim=None, was_primary=False)
+    state.persist(generation=BLANK, consistent=False, history=(), bases=frozenset(), claim=None, was_primary=False)
     state.split_brain = False
     state.done(order)

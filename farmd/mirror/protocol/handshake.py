@@ -42,11 +42,11 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
     """How this node's copy relates to the peer's. A copy that is not up to date is behind: it has nothing to lose."""
-    if not theirs.uptodate and mine.uptodate:
+    if not theirs.consistent and mine.consistent:
         return Relation.AHEAD
-    if not mine.uptodate and theirs.uptodate:
+    if not mine.consistent and theirs.consistent:
         return Relation.BEHIND
-    if not mine.uptodate and not theirs.uptodate:
+    if not mine.consistent and not theirs.consistent:
         return Relation.EQUAL
     return relation(mine.generation, mine.history, theirs.generation, theirs.history)
 

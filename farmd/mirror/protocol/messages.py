@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The messages between the two nodes of a mirror. On the wire each one is JSON.
 
-They keep their order, but may overtake data, which has another connection: see `farmd.mirror.protocol.commands.Say`.
+They keep their order, but may overtake data, which has another connection: see `commands.SendToPeer`.
 
 The two nodes are upgraded one after the other, so a message may gain fields but never lose any. A new field has a
 default, and an older release ignores it.
@@ -34,7 +34,8 @@ class Hello:
     node: NodeId
     generation: Generation
     history: History
-    uptodate: bool
+    consistent: bool
+    """The copy has the mirror's data as they were at one moment, which may be long ago."""
     primary: bool
     claiming: bool
     """The node has an open claim. The arbiter may have granted it, and the node may not know that yet."""
@@ -68,7 +69,7 @@ class Done:
 
 
 @dataclass(frozen=True, slots=True)
-class UpToDate:
+class Consistent:
     """From the target: everything is durable here, and I may be promoted with `generation`."""
 
     generation: Generation
@@ -82,21 +83,23 @@ class Resigned:
     handover: bool
 
 
-MirrorMessage = Hello | BecomeTarget | TargetReady | Done | UpToDate | Resigned
+MirrorMessage = Hello | BecomeTarget | TargetReady | Done | Consistent | Resigned
 _TYPES: dict[str, type[MirrorMessage]] = {
     "hello": Hello,
     "enter": BecomeTarget,
     "targetready": TargetReady,
     "done": Done,
-    "uptodate": UpToDate,
+    "uptodate": Consistent,
     "resigned": Resigned,
 }
 _TYPE_NAMES = {kind: name for name, kind in _TYPES.items()}
+_WIRE_NAMES = {"consistent": "uptodate"}
+"""The fields that have another name on the wire."""
 
 
 def encode(message: MirrorMessage) -> dict[str, object]:
     """The message, ready for JSON."""
-    fields = {name: _plain(getattr(message, name)) for name in message.__dataclass_fields__}
+    fields = {_WIRE_NAMES.get(name, name): _plain(getattr(message, name)) for name in message.__dataclass_fields__}
     return {"type": _TYPE_NAMES[type(message)], **fields}
 
 
@@ -105,7 +108,8 @@ def decode(said: Any) -> MirrorMessage:
     try:
         fields = dict(said)
         kind = _TYPES[fields.pop("type")]
-        return kind(**{name: _READERS[name](fields[name]) for name in fields.keys() & kind.__dataclass_fields__.keys()})
+        keys = {name: _WIRE_NAMES.get(name, name) for name in kind.__dataclass_fields__}
+        return kind(**{name: _READERS[name](fields[key]) for name, key in keys.items() if key in fields})
     except (KeyError, TypeError) as error:
         raise ValueError(f"not a message: {error!r}") from error
 
@@ -154,7 +158,7 @@ _READERS: dict[str, Any] = {
     "base": _generation,
     "history": _history,
     "plan": Plan,
-    "uptodate": _bool,
+    "consistent": _bool,
     "primary": _bool,
     "claiming": _bool,
     "log_usable": _bool,

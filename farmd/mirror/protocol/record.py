@@ -12,7 +12,7 @@ import struct
 import zlib
 from dataclasses import dataclass
 
-from farmd.mirror.protocol.arbiter import Claim, Occasion
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
 from farmd.model.nodes import NodeId
 
@@ -25,7 +25,7 @@ _HEAD = struct.Struct("<8sHHxxxxQ16sBB")
 _GENERATION = struct.Struct("<QQ")
 _ENTRY = struct.Struct("<QQBqB")
 _CRC = struct.Struct("<I")
-_UPTODATE, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
+_CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
 """The bits of `flags`."""
 _CAUSES = tuple(Cause)
 
@@ -34,7 +34,7 @@ _CAUSES = tuple(Cause)
 class MirrorRecord:
     """The durable state of one node.
 
-    Invariants: a node whose record is not `uptodate` is never primary. The activity log covers everything in which this
+    Invariants: a node whose copy is not `consistent` is never primary. The activity log covers everything in which this
     copy may differ from a copy that has `generation` or one of `bases`.
     """
 
@@ -43,7 +43,7 @@ class MirrorRecord:
     node: NodeId
     generation: Generation = BLANK
     """The generation of this copy. A half-synced copy keeps its last generation, or has `BecomeTarget.base`."""
-    uptodate: bool = False
+    consistent: bool = False
     was_primary: bool = False
     """The node became primary and has not resigned since."""
     peer_stale: bool = False
@@ -62,7 +62,7 @@ class MirrorRecord:
     @property
     def half_synced(self) -> bool:
         """A resync has begun to overwrite the copy and has not ended, or the copy's disk has failed."""
-        return not self.uptodate and self.generation != BLANK
+        return not self.consistent and self.generation != BLANK
 
 
 class RecordDamaged(Exception):
@@ -72,12 +72,12 @@ class RecordDamaged(Exception):
 def encode_slot(record: MirrorRecord, counter: int) -> bytes:
     """The content of one slot, for offset `(counter % 2) * SLOT_BYTES`. `counter` rises by one with every write."""
     flags = (
-        _UPTODATE * record.uptodate
+        _CONSISTENT * record.consistent
         | _WAS_PRIMARY * record.was_primary
         | _PEER_STALE * record.peer_stale
         | _HAS_CLAIM * (record.claim is not None)
         | _FORCED * (record.claim is not None and record.claim.forced)
-        | _ALONE * (record.claim is not None and record.claim.occasion is Occasion.ALONE)
+        | _ALONE * (record.claim is not None and record.claim.reason is ClaimReason.ALONE)
     )
     claim = (record.claim.expected, record.claim.new) if record.claim else (BLANK, BLANK)
     bases = sorted(record.bases)[-MAX_BASES:]
@@ -128,8 +128,8 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
     entries = [_ENTRY.unpack_from(slot, rest + 1 + number * _ENTRY.size) for number in range(slot[rest])]
     claim = None
     if flags & _HAS_CLAIM:
-        occasion = Occasion.ALONE if flags & _ALONE else Occasion.START
-        claim = Claim(generations[1], generations[2], occasion, bool(flags & _FORCED))
+        reason = ClaimReason.ALONE if flags & _ALONE else ClaimReason.START
+        claim = Claim(generations[1], generations[2], reason, bool(flags & _FORCED))
     history = tuple(
         HistoryEntry(Generation(epoch, tag), NodeId(who), at_s, _CAUSES[cause])
         for epoch, tag, who, at_s, cause in entries
@@ -138,7 +138,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         mirror=mirror,
         node=NodeId(node),
         generation=generations[0],
-        uptodate=bool(flags & _UPTODATE),
+        consistent=bool(flags & _CONSISTENT),
         was_primary=bool(flags & _WAS_PRIMARY),
         peer_stale=bool(flags & _PEER_STALE),
         claim=claim,

@@ -9,7 +9,14 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims, refusals, source
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Checkpoint, Disconnect, News, StopAgent, StopReceiving, StopServing
+from farmd.mirror.protocol.commands import (
+    Checkpoint,
+    Disconnect,
+    MirrorEventType,
+    StopAgent,
+    StopReceiving,
+    StopServing,
+)
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.orders import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
@@ -54,12 +61,12 @@ def _halt(state: MirrorState, order: Stop) -> None:
     state.phase = MirrorPhase.STOPPED
     state.claim_at_ns = state.peer_due_ns = state.step_down_at_ns = FAR_NS
     state.done(order)
-    state.tell(News.STOPPED, "this node is stopped")
+    state.publish(MirrorEventType.STOPPED, "this node is stopped")
     state.out.append(StopAgent())
 
 
 def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
-    """Stop serving. First wait for an outstanding `UpToDate` or answer of the arbiter, `answer_ns` at most.
+    """Stop serving. First wait for an outstanding `Consistent` or answer of the arbiter, `answer_ns` at most.
 
     Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
     and cannot be promoted.
@@ -138,12 +145,12 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
     if message is not None:
         # Send the message before closing the gate, because that ends the stream. Otherwise: 1. the peer sees the stream
         # end, and disconnects; 2. it never gets this message, and nobody takes over.
-        state.say(message)
+        state.send(message)
     state.set_gate(AckGate.CLOSED)
     if message is None and state.session is not None:
         state.out.append(Disconnect(state.session, "this node has resigned before the resync was done"))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
-    state.tell(News.RESIGNED, "this node has resigned in the planned way")
+    state.publish(MirrorEventType.RESIGNED, "this node has resigned in the planned way")
     if isinstance(order, Stop):
         _halt(state, order)
     elif isinstance(order, Demote) and order.handover and message is None:

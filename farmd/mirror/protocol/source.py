@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Occasion
-from farmd.mirror.protocol.commands import Disconnect, MarkEverything, News, StartResync
+from farmd.mirror.protocol.arbiter import ClaimReason
+from farmd.mirror.protocol.commands import Disconnect, MarkEverything, MirrorEventType, StartResync
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation
-from farmd.mirror.protocol.messages import BecomeTarget, Done, Hello, Plan, UpToDate
+from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
@@ -23,9 +23,9 @@ def why_no_resync(state: MirrorState) -> str:
         return (
             f"the disk of this copy failed, so {peer}'s is left as it is. If this one is whole all the same, order "
             f"resync here. Else save the newer files that can be read here, stop this node, and promote {peer} with "
-            f"--accept {'stale' if theirs is None or theirs.uptodate else 'inconsistent'}"
+            f"--accept {'stale' if theirs is None or theirs.consistent else 'inconsistent'}"
         )
-    if theirs is not None and theirs.full and theirs.uptodate:
+    if theirs is not None and theirs.full and theirs.consistent:
         return (
             f"the disk of {peer} is full, so its copy is left as it was. Make room there. If you have removed files "
             "here instead, run `farmctl mirror resync NAME` here: it removes them there, too"
@@ -48,7 +48,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         # The peer's copy was given up. The register may still name its generation, and would then deny this node's next
         # claim to go on alone. Only this node has a copy, so this node may claim whatever the register holds. The
         # resync ends only when that is granted: see `finish_resync`.
-        claims.claim_by_force(state, now_ns, Occasion.ALONE)
+        claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
     by_log = known and state.log_usable and theirs.log_usable and not state.compare_all_next
     base = theirs.generation
@@ -64,8 +64,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     state.peer_sync = PeerSync.ASKED
     state.greet()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary
     state.peer_due_ns = now_ns + state.settings.answer_ns
-    state.say(BecomeTarget(record.generation, plan, base))
-    state.tell(News.RESYNC_STARTED, f"bringing {state.peer_name} up to date", plan=str(plan))
+    state.send(BecomeTarget(record.generation, plan, base))
+    state.publish(MirrorEventType.RESYNC_STARTED, f"bringing {state.peer_name} up to date", plan=str(plan))
 
 
 def on_ready(state: MirrorState) -> None:
@@ -96,19 +96,21 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
         claims.announce_generation(state, now_ns)
 
 
-def on_uptodate(state: MirrorState, now_ns: int, message: UpToDate) -> None:
+def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
     """The peer may be promoted from now on. Drop all bases (rule 9 in `core`): no older copy is left."""
     if state.peer_sync not in {PeerSync.CONFIRMING, PeerSync.SYNCED}:
         return
     if message.generation != state.record.generation:
         # A claim of this node was granted meanwhile, so its data has a new generation.
-        state.say(Done(state.record.generation, state.record.history))
+        state.send(Done(state.record.generation, state.record.history))
         return
     is_resynced = state.record.peer_stale  # else the peer had all data, and only learnt a new generation
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:
-        state.tell(News.RESYNC_DONE, f"{state.peer_name} is up to date", generation=str(message.generation))
+        state.publish(
+            MirrorEventType.RESYNC_DONE, f"{state.peer_name} is up to date", generation=str(message.generation)
+        )
     if state.lost_register is not None and state.phase is MirrorPhase.PRIMARY:
         claims.rewrite_register(state, now_ns, state.lost_register)
         state.lost_register = None
@@ -122,8 +124,8 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
     if state.gate is AckGate.PEER:
         if state.step_down_at_ns == FAR_NS:
             state.step_down_at_ns = now_ns + state.settings.step_down_ns
-            state.tell(News.IO_SUSPENDED, f"{state.peer_name} is lost: operations wait for the arbiter")
-        claims.claim_register(state, now_ns, Occasion.ALONE)
+            state.publish(MirrorEventType.IO_SUSPENDED, f"{state.peer_name} is lost: operations wait for the arbiter")
+        claims.claim_register(state, now_ns, ClaimReason.ALONE)
 
 
 def on_room(state: MirrorState) -> None:

@@ -11,7 +11,17 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Claim, Register
-from farmd.mirror.protocol.commands import Command, Flush, News, OrderDone, OrderRefused, Persist, Say, SetGate, Tell
+from farmd.mirror.protocol.commands import (
+    Command,
+    Flush,
+    MirrorEventType,
+    OrderDone,
+    OrderRefused,
+    Persist,
+    PublishEvent,
+    SendToPeer,
+    SetGate,
+)
 from farmd.mirror.protocol.generation import Cause, HistoryEntry, extended
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.orders import Accept, Demote, Order, Promote, Stop
@@ -91,7 +101,7 @@ class PeerSync(StrEnum):
     SENT = "sent"
     """The peer has all data, but the arbiter has not granted this node's claim yet: see `source.finish_resync`."""
     CONFIRMING = "confirming"
-    """This node has sent `Done` and acknowledges nothing without the peer, which has not answered `UpToDate` yet."""
+    """This node has sent `Done` and acknowledges nothing without the peer, which has not answered `Consistent` yet."""
     SYNCED = "synced"
 
 
@@ -101,7 +111,7 @@ PEER_SYNC_TRANSITIONS: Transitions = {
     (PeerSync.ASKED, PeerSync.COPYING): "TargetReady",
     (PeerSync.COPYING, PeerSync.SENT): "the peer has applied all that it lacked",
     (PeerSync.SENT, PeerSync.CONFIRMING): "no forced claim is open, Done is sent",
-    (PeerSync.CONFIRMING, PeerSync.SYNCED): "UpToDate",
+    (PeerSync.CONFIRMING, PeerSync.SYNCED): "Consistent",
     (PeerSync.SYNCED, PeerSync.CONFIRMING): "a new generation, or the register has lost this one",
     (ANY, PeerSync.NONE): "peer lost, or this node is primary no more",
 }
@@ -155,11 +165,11 @@ class MirrorState:
     resign_at_ns: int = FAR_NS
     """When the primary resigns, even if an answer is missing."""
     done_to_confirm: Done | None = None
-    """The primary's `Done`. The target flushes its copy before it answers `UpToDate`."""
+    """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0
     """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
     lost_register: Register | None = None
-    """A register that lost this primary's generation. This node rewrites it when the peer has answered `UpToDate`."""
+    """A register that lost this primary's generation. This node rewrites it when the peer has answered `Consistent`."""
     claim_at_ns: int = FAR_NS
     """When to ask the arbiter again."""
     peer_due_ns: int = FAR_NS
@@ -221,7 +231,7 @@ class MirrorState:
             node=self.settings.me,
             generation=record.generation,
             history=record.history,
-            uptodate=record.uptodate,
+            consistent=record.consistent,
             primary=self.is_primary,
             claiming=record.claim is not None,
             log_usable=self.log_usable,
@@ -238,16 +248,16 @@ class MirrorState:
         hello = self.hello()
         if self.session is not None and hello != self.sent_hello:
             self.sent_hello = hello
-            self.say(hello)
+            self.send(hello)
 
-    def say(self, message: MirrorMessage) -> None:
+    def send(self, message: MirrorMessage) -> None:
         """Send a message to the peer, if it is connected."""
         if self.session is not None:
-            self.out.append(Say(self.session, message))
+            self.out.append(SendToPeer(self.session, message))
 
-    def tell(self, news: News, text: str, **data: object) -> None:
+    def publish(self, kind: MirrorEventType, text: str, **data: object) -> None:
         """Report an event to people and scripts."""
-        self.out.append(Tell(news, text, data))
+        self.out.append(PublishEvent(kind, text, data))
 
     def done(self, order: Order) -> None:
         """The order is carried out."""

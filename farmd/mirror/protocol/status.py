@@ -60,7 +60,7 @@ def _why(state: MirrorState) -> str:
         if state.peer_hello is not None and state.peer_hello.primary:
             return f"{state.why_half_synced}; see the status of {peer}, which is primary"
         return f"{state.why_half_synced}; {'start' if state.session is None else 'promote'} {peer}"
-    if not state.record.uptodate:
+    if not state.record.consistent:
         return "this copy holds nothing of the mirror yet"
     if state.session is None:
         return f"not known: {peer} is not connected; this copy is whole, but may be old"

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 from farmd.mirror.protocol import claims
-from farmd.mirror.protocol.arbiter import Occasion
-from farmd.mirror.protocol.commands import ClearActivityLog, Disconnect, News, StartReceiving, StopReceiving
+from farmd.mirror.protocol.arbiter import ClaimReason
+from farmd.mirror.protocol.commands import ClearActivityLog, Disconnect, MirrorEventType, StartReceiving, StopReceiving
 from farmd.mirror.protocol.events import CopyIsIntact
-from farmd.mirror.protocol.messages import BecomeTarget, Done, Plan, Resigned, TargetReady, UpToDate
+from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
 
@@ -19,14 +19,16 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
-    before = state.record if state.record.uptodate else None
+    before = state.record if state.record.consistent else None
     # If the peer's generation differs from this node's, the peer has served without this node.
     state.missed_no_writes &= message.generation == state.record.generation
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
-    state.persist(uptodate=False, **compared)
+    state.persist(consistent=False, **compared)
     state.out.append(StartReceiving(state.session, before))
-    state.say(TargetReady())
-    state.tell(News.RESYNC_STARTED, f"{state.peer_name} brings this copy up to date", plan=str(message.plan))
+    state.send(TargetReady())
+    state.publish(
+        MirrorEventType.RESYNC_STARTED, f"{state.peer_name} brings this copy up to date", plan=str(message.plan)
+    )
 
 
 def on_done(state: MirrorState, message: Done) -> None:
@@ -45,7 +47,7 @@ def on_flushed(state: MirrorState) -> None:
     state.persist(
         generation=done.generation,
         history=done.history,
-        uptodate=True,
+        consistent=True,
         was_primary=False,
         peer_stale=False,
         claim=None,
@@ -53,10 +55,10 @@ def on_flushed(state: MirrorState) -> None:
     )
     state.out.append(ClearActivityLog())
     state.log_usable, state.missed_no_writes, state.disk_failed = True, True, False
-    state.say(UpToDate(done.generation))
+    state.send(Consistent(done.generation))
     if state.phase is MirrorPhase.TARGET:
         state.phase = MirrorPhase.SECONDARY
-        state.tell(News.SECONDARY, "this copy is up to date", generation=str(done.generation))
+        state.publish(MirrorEventType.SECONDARY, "this copy is up to date", generation=str(done.generation))
 
 
 def on_lost(state: MirrorState) -> None:
@@ -74,7 +76,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
     state.out.append(StopReceiving())
     if message.handover:
         state.phase, state.promotion = MirrorPhase.CLAIMING, Promote()
-        claims.claim_register(state, now_ns, Occasion.START)
+        claims.claim_register(state, now_ns, ClaimReason.START)
 
 
 def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
@@ -85,7 +87,7 @@ def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return
     old = event.record
-    state.persist(generation=old.generation, history=old.history, uptodate=True, peer_stale=False)
+    state.persist(generation=old.generation, history=old.history, consistent=True, peer_stale=False)
     if event.from_snapshot:
         state.persist(bases=frozenset())
         state.log_usable = False
@@ -97,9 +99,9 @@ def on_touched(state: MirrorState, path: str) -> None:
     A node without a primary may hold the only copy of the data, so it may still be promoted.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
-    state.tell(News.MOUNTED_AGAIN, text, path=path)
+    state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)
     if state.phase is MirrorPhase.SECONDARY:
-        state.persist(uptodate=False)
+        state.persist(consistent=False)
         on_lost(state)
     if state.session is not None:
         state.out.append(Disconnect(state.session, text))
@@ -109,4 +111,4 @@ def on_room(state: MirrorState, *, is_full: bool) -> None:
     """The disk became full, or has room again. The next `Hello` tells the peer."""
     state.is_full = is_full
     if is_full:
-        state.tell(News.DISK_FULL, "the disk of this copy has no room left")
+        state.publish(MirrorEventType.DISK_FULL, "the disk of this copy has no room left")

@@ -64,7 +64,7 @@ class Options:
     """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
     - `memo`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
-    - `only`: compare nothing but these paths (see `second_look`). Not together with a memo.
+    - `only`: compare nothing but these paths (see `recheck`). Not together with a memo.
     - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
       `only`.
     - `resume`: skip what an interrupted run has already found equal.
@@ -108,6 +108,7 @@ class PassProgress:
     errors: int
     probe_ns: int
     recorded: int
+    """How many names this run has added to the memo. The peer reads the counter under this name."""
 
     @classmethod
     def read(cls, told: Mapping[str, int]) -> PassProgress:

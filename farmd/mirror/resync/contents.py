@@ -12,9 +12,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from farmd.base import handles
-from farmd.mirror.changelog import ranges as ranges_of
-from farmd.mirror.changelog.ranges import Range
-from farmd.mirror.changelog.zones import BLOCK_BYTES
+from farmd.mirror.activitylog import ranges as ranges_of
+from farmd.mirror.activitylog.ranges import Range
+from farmd.mirror.activitylog.zones import BLOCK_BYTES
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.native import digest_blocks
 from farmd.mirror.resync import attributes

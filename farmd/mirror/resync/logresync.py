@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
-from farmd.mirror.changelog.inodepaths import InodePaths, Unfindable, names_of
-from farmd.mirror.changelog.logkeeper import LogKeeper
-from farmd.mirror.changelog.ranges import Range
-from farmd.mirror.changelog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, ZONE_BYTES, Bitmap, ZoneKind
+from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, names_of
+from farmd.mirror.activitylog.logkeeper import LogKeeper
+from farmd.mirror.activitylog.ranges import Range
+from farmd.mirror.activitylog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, ZONE_BYTES, Bitmap, ZoneKind
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Meta, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
@@ -80,7 +80,7 @@ class LogResync:
             ResyncStep.FORGET_SENT: self._forget_sent,
             ResyncStep.FREEZE: self._freeze,
             ResyncStep.ATTACH: attach,
-            ResyncStep.RESUME: self._resume,
+            ResyncStep.THAW: self._thaw,
             ResyncStep.GIVE_BACK: self._keeper.give_back,
         }
         try:
@@ -140,14 +140,14 @@ class LogResync:
 
     def _find_names(self) -> None:
         work = self._work
-        if work.nameless:
-            paths, missing = names_of(self._root, work.nameless, lambda path: excludes(self._excluded, path))
+        if work.unknown_names:
+            paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
             if missing:
                 cause = f"{len(missing)} files have names that are not found"
                 raise LogWrong("the activity log", cause, "Everything is compared")
             work.kept = paths - work.paths
             work.paths |= paths
-            work.nameless.clear()
+            work.unknown_names.clear()
 
     def _take(self) -> None:
         self._round_began = time.monotonic()
@@ -176,7 +176,7 @@ class LogResync:
         self._keeper.fs.freeze()
         self._link.limit(self._freeze_s)  # applications must not wait longer for a silent peer
 
-    def _resume(self) -> None:
+    def _thaw(self) -> None:
         if self._frozen_at is not None:
             self._keeper.fs.thaw()
             self._link.limit(None)

@@ -32,7 +32,7 @@ LOW = 4
 """A rate counts as low up to this many times the floor. So a rate that doubles in an idle moment is still low."""
 LEARN_AFTER = 8
 """After this many samples at a low rate the queues have drained, so later samples show the usual latency."""
-SETTLE = 1
+IGNORED_SAMPLES = 1
 """How many samples the controller ignores after it has lowered the rate."""
 TOLERANCE_NS = 200_000
 """A latency that exceeds the usual latency by at most this much does not count as slower."""
@@ -92,7 +92,7 @@ class Controller:
     syncs: Latency
     low: int = 0
     """How many samples in a row had a low rate."""
-    settling: int = 0
+    to_ignore: int = 0
     """How many more samples to ignore."""
     why: str = "it begins"
 
@@ -103,11 +103,11 @@ class Controller:
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> Controller:
         """Add a sample: the mean latencies since the last one, in nanoseconds; None if there was no such operation."""
-        if self.settling:
-            return replace(self, settling=self.settling - 1)
+        if self.to_ignore:
+            return replace(self, to_ignore=self.to_ignore - 1)
         learns = self.low >= LEARN_AFTER
         changes, syncs = self.changes.sampled(changes_ns, learns=learns), self.syncs.sampled(syncs_ns, learns=learns)
-        times, settling = max(changes.times, syncs.times), 0
+        times, to_ignore = max(changes.times, syncs.times), 0
         if changes_ns is None and syncs_ns is None:
             rate, why = self.rate_bytes_s * RISE_IDLE, "nobody writes"
         elif times == math.inf:
@@ -115,12 +115,12 @@ class Controller:
         elif times > self.pace.slowdown:
             fall = min(max((self.pace.slowdown - 1) / (times - 1), MOST_FALL), LEAST_FALL)
             rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without it"
-            changes, syncs, settling = replace(changes, now_ns=None), replace(syncs, now_ns=None), SETTLE
+            changes, syncs, to_ignore = replace(changes, now_ns=None), replace(syncs, now_ns=None), IGNORED_SAMPLES
         else:
             rate, why = self.rate_bytes_s * RISE, "writes are hardly slower than without it"
         rate = _within(self.pace, rate)
         low = self.low + 1 if rate <= LOW * _floor(self.pace) else 0
-        return Controller(self.pace, rate, changes, syncs, low, settling, why)
+        return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)
 
     def limited(self, ceiling_bytes_s: int) -> Controller:
         """The administrator has changed the ceiling; 0: none."""

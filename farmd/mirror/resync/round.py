@@ -17,11 +17,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from farmd.base import handles
-from farmd.mirror.changelog import ranges as ranges_of
-from farmd.mirror.changelog.activitylog import Batch
-from farmd.mirror.changelog.inodepaths import Found, InodePaths, Unfindable, join
-from farmd.mirror.changelog.ranges import Range
-from farmd.mirror.changelog.zones import Zone, ZoneKind
+from farmd.mirror.activitylog import ranges as ranges_of
+from farmd.mirror.activitylog.activitylog import Batch
+from farmd.mirror.activitylog.inodepaths import Found, InodePaths, Unfindable, join
+from farmd.mirror.activitylog.ranges import Range
+from farmd.mirror.activitylog.zones import Zone, ZoneKind
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import excludes
@@ -40,7 +40,7 @@ class RoundWork:
     paths: set[bytes] = field(default_factory=set)
     folders: set[bytes] = field(default_factory=set)
     files: dict[bytes, list[Range]] = field(default_factory=dict)
-    nameless: set[bytes] = field(default_factory=set)
+    unknown_names: set[bytes] = field(default_factory=set)
     """Handles of files that have more names than the resync knows."""
     kept: set[bytes] = field(default_factory=set)
     """Paths in `paths` that have not changed. The target should have the file there, with most of its contents."""
@@ -48,7 +48,7 @@ class RoundWork:
     @property
     def empty(self) -> bool:
         """There is nothing to send."""
-        return not (self.paths or self.folders or self.files or self.nameless)
+        return not (self.paths or self.folders or self.files or self.unknown_names)
 
 
 class RoundSender:
@@ -239,7 +239,7 @@ class RoundSender:
         for handle, (count, paths) in self._linked.items():
             if len(paths) < count:
                 self.left.paths |= paths
-                self.left.nameless.add(handle)
+                self.left.unknown_names.add(handle)
                 continue
             # Prefer a name that has not changed: the target should have most of the file's contents there already.
             first = min(paths & kept or paths - self._changed or paths)
@@ -276,7 +276,7 @@ class RoundSender:
             try:
                 found = self._paths.inode(handle)
             except Unfindable:
-                self.left.nameless.add(handle)
+                self.left.unknown_names.add(handle)
                 continue
             if found is not None:
                 with handles.scoped(found.fd):

@@ -38,11 +38,11 @@ class ResyncStep(StrEnum):
     FORGET_SENT = "remove from the log what both disks have"
     FREEZE = "let changes wait, and wait for those under way"
     ATTACH = "attach the stream: from now on each change goes to both nodes"
-    RESUME = "let changes go on; nothing if they do"
+    THAW = "let changes go on; nothing if they do"
     GIVE_BACK = "give back to the log what was taken, for the next resync"
 
 
-AFTER_FAILURE = (ResyncStep.RESUME, ResyncStep.GIVE_BACK)
+AFTER_FAILURE = (ResyncStep.THAW, ResyncStep.GIVE_BACK)
 """The steps that follow when any step has failed."""
 
 
@@ -59,11 +59,11 @@ STEP_TRANSITIONS: Transitions = {
     (ResyncStep.SYNC_DISKS, ResyncStep.FORGET_SENT): "both disks have it",
     (ResyncStep.FORGET_SENT, ResyncStep.FIND_NAMES): "next round",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.ATTACH): "a last round left nothing",
-    (ResyncStep.AWAIT_APPLIED, ResyncStep.RESUME): "a last round found files with unknown names",
-    (ResyncStep.ATTACH, ResyncStep.RESUME): "the copies are equal",
-    (ResyncStep.RESUME, ResyncStep.FIND_NAMES): "one more last round",
-    (ANY, ResyncStep.RESUME): "a step has failed",
-    (ResyncStep.RESUME, ResyncStep.GIVE_BACK): "after a failure",
+    (ResyncStep.AWAIT_APPLIED, ResyncStep.THAW): "a last round found files with unknown names",
+    (ResyncStep.ATTACH, ResyncStep.THAW): "the copies are equal",
+    (ResyncStep.THAW, ResyncStep.FIND_NAMES): "one more last round",
+    (ANY, ResyncStep.THAW): "a step has failed",
+    (ResyncStep.THAW, ResyncStep.GIVE_BACK): "after a failure",
 }
 """Which step may follow which in `resync_steps` and `AFTER_FAILURE`."""
 
@@ -106,9 +106,9 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
         yield from _round(progress)
         if progress.is_complete():
             yield ResyncStep.ATTACH
-            yield ResyncStep.RESUME
+            yield ResyncStep.THAW
             return
-        yield ResyncStep.RESUME
+        yield ResyncStep.THAW
     raise LogWrong("the activity log", "some files have names that are not found", "Everything is compared")
 
 

@@ -6,8 +6,8 @@ It is stricter with the core than the real agent: it may hand over an event whil
 
 from __future__ import annotations
 
-from farmd.mirror.changelog.activitylog import Bounds
-from farmd.mirror.changelog.zones import Bitmap
+from farmd.mirror.activitylog.activitylog import Bounds
+from farmd.mirror.activitylog.zones import Bitmap
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.commands import (
     Checkpoint,
@@ -21,9 +21,10 @@ from farmd.mirror.protocol.commands import (
     OrderDone,
     OrderRefused,
     Persist,
+    PublishEvent,
     ReadRegister,
     Recover,
-    Say,
+    SendToPeer,
     SetGate,
     StartReceiving,
     StartResync,
@@ -31,7 +32,6 @@ from farmd.mirror.protocol.commands import (
     StopAgent,
     StopReceiving,
     StopServing,
-    Tell,
     Verify,
 )
 from farmd.mirror.protocol.events import CopyIsIntact, Flushed, PeerLost, Recovered
@@ -53,7 +53,7 @@ def think(host: Host) -> bool:
         host.commands.extend(core.handle(host.world.now_ns, event))
         if isinstance(event, PeerLost):
             host.commands.append(LossHandled())
-        if isinstance(event, CopyIsIntact) and core.record.uptodate and host.half_synced:
+        if isinstance(event, CopyIsIntact) and core.record.consistent and host.half_synced:
             raise Violation(f"node {host.me} takes a half-synced copy for whole")
         return True
     if host.world.now_ns >= core.next_wakeup_ns():
@@ -81,7 +81,7 @@ def _execute(host: Host, command: Step) -> None:
         case ClaimRegister() | ReadRegister():
             if host.arbiter:
                 host.world.requests.append((host, host.boot, command))
-        case Say():
+        case SendToPeer():
             if data_path.session == command.session:
                 data_path.say(command.message)
         case Connect():
@@ -101,7 +101,7 @@ def _execute(host: Host, command: Step) -> None:
         case OrderDone() | OrderRefused():
             host.answers.append(command)
             host.world.counts["refused"] += isinstance(command, OrderRefused)
-        case Tell():
+        case PublishEvent():
             pass
         case StopAgent():
             host.world.switch_off(host)
@@ -125,7 +125,7 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
             data_path.receiving = False
             _still_whole(host)
         case LogUnsynced():
-            _cover_unsynced(host, data_path)
+            _log_unsynced(host, data_path)
         case MarkEverything():
             data_path.mark_everything()
             host.world.counts["compared"] += 1
@@ -150,7 +150,7 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
             host.tell(Flushed(command.number))
         case ClearActivityLog():
             host.journal.begin(Bitmap())
-            data_path.covers_unsynced = False
+            data_path.logs_unsynced = False
             host.note_repair(False)
         case _:
             raise AssertionError(f"no such command: {command}")
@@ -162,13 +162,13 @@ def _journal(host: Host) -> Bitmap:
     return Bitmap(everything=True) if bitmap is None or host.repairing else bitmap
 
 
-def _cover_unsynced(host: Host, data_path: SimDataPath) -> None:
+def _log_unsynced(host: Host, data_path: SimDataPath) -> None:
     """Until it is on this node's disk, a power loss could take what came from the last primary."""
     bitmap = _journal(host)
     if data_path.has_unsynced and not bitmap.everything:
         bitmap.everything = True
         host.journal.begin(bitmap)
-        data_path.covers_unsynced = True
+        data_path.logs_unsynced = True
 
 
 def _still_whole(host: Host) -> None:

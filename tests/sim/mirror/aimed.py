@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from farmd.mirror.datapath.filesystem import MountState
-from farmd.mirror.protocol.commands import Flush, Persist, Say
+from farmd.mirror.protocol.commands import Flush, Persist, SendToPeer
 from farmd.mirror.protocol.messages import Done, MirrorMessage, TargetReady
 from farmd.mirror.protocol.orders import Demote, Promote, ResyncOrder, VerifyOrder
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -374,8 +374,8 @@ def _executed(host: Host, which: Callable[[Step], bool]) -> Condition:
 
 
 def _said(host: Host, kind: type[MirrorMessage]) -> Condition:
-    return _executed(host, lambda command: isinstance(command, Say) and isinstance(command.message, kind))
+    return _executed(host, lambda command: isinstance(command, SendToPeer) and isinstance(command.message, kind))
 
 
 def _trusted(host: Host) -> Condition:
-    return _executed(host, lambda command: isinstance(command, Persist) and command.record.uptodate)
+    return _executed(host, lambda command: isinstance(command, Persist) and command.record.consistent)

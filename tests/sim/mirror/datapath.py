@@ -13,8 +13,8 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from farmd.mirror.changelog.activitylog import ActivityLog, Bounds
-from farmd.mirror.changelog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.activitylog import ActivityLog, Bounds
+from farmd.mirror.activitylog.zones import Bitmap, Zone
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.events import ServingEnded
@@ -88,18 +88,18 @@ class SimDataPath:
         # As secondary.
         self.receiving = False
         self.received = 0
-        self.has_unsynced = self.covers_unsynced = False
+        self.has_unsynced = self.logs_unsynced = False
 
     # ---- mounting ----
 
     def mount(self, bounds: Bounds) -> None:
         """Let applications in. The log begins with what the journal holds, as `LogKeeper` begins it."""
         bitmap = self.host.journal.read() or Bitmap(everything=True)
-        if self.covers_unsynced:
+        if self.logs_unsynced:
             bitmap.everything = False
         self.log = ActivityLog(bounds, bitmap)
-        if self.covers_unsynced:
-            self.log.cover_unsynced()
+        if self.logs_unsynced:
+            self.log.log_unsynced()
             self.jobs.append(self._sync_received(self.log))
         self.log.wants_dump = True
         self.log.write_to(self.host.journal)
@@ -115,7 +115,7 @@ class SimDataPath:
         while self.host.slow:
             yield
         self.disk.end_sync(begun)
-        self.has_unsynced = self.covers_unsynced = False
+        self.has_unsynced = self.logs_unsynced = False
         if self.log is log:
             log.received_is_synced()
             log.write_to(self.host.journal)
@@ -143,7 +143,7 @@ class SimDataPath:
             self.log.write_to(self.host.journal)
         else:
             self.host.journal.begin(Bitmap(everything=True))
-            self.covers_unsynced = False
+            self.logs_unsynced = False
         self.host.note_repair(False)
 
     def start_resync(self, job: Job) -> None:

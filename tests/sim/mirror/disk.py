@@ -6,8 +6,8 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Sequence
 
-from farmd.mirror.changelog import journal
-from farmd.mirror.changelog.zones import Bitmap, Line, Zone, ZoneKind, zone_of_name
+from farmd.mirror.activitylog import journal
+from farmd.mirror.activitylog.zones import Bitmap, Line, Zone, ZoneKind, zone_of_name
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, decode_slots, encode_slot
 
 Cell = tuple[Zone, int]

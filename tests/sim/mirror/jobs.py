@@ -2,15 +2,15 @@
 """What a primary's data path does beside operations: resyncs, checkpoints and comparisons, each in many steps.
 
 A resync from the log has the shipped order of steps (`farmd.mirror.resync.steps`). Checkpoints and comparisons do what
-`farmd.mirror.changelog.logkeeper` and `farmd.mirror.node.resync` do in threads.
+`farmd.mirror.activitylog.logkeeper` and `farmd.mirror.node.resync` do in threads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
 
-from farmd.mirror.changelog.activitylog import ActivityLog, Batch
-from farmd.mirror.changelog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
+from farmd.mirror.activitylog.zones import Bitmap, Zone
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.events import CheckpointEnded, Ordered, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.orders import ResyncOrder
@@ -121,7 +121,7 @@ class _LogResync:
                 while not data_path.frozen and self._random.random() < 0.95:
                     yield  # Changes come between.
                 data_path.attach()
-            case ResyncStep.RESUME:
+            case ResyncStep.THAW:
                 data_path.frozen = False
             case ResyncStep.GIVE_BACK:
                 self._log.give_back()
@@ -232,7 +232,7 @@ def make_room(data_path: SimDataPath) -> Job:
         log.cool()
         done.append(True)
 
-    # The look at the state may be old when changes are held back: a resync may have ended meanwhile.
+    # The look at the state may be old when changes are frozen: a resync may have ended meanwhile.
     while data_path.host.world.random.random() < 0.98:
         yield
     yield from data_path.between_changes()

@@ -9,11 +9,11 @@ from enum import StrEnum
 from typing import Any
 
 from farmd.base.errors import Refused
-from farmd.mirror.changelog.activitylog import ActivityLog, Batch
-from farmd.mirror.changelog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
+from farmd.mirror.activitylog.zones import Bitmap, Zone
 from farmd.mirror.protocol import claims, execution, source, target
 from farmd.mirror.protocol.acks import AckGate, AckMode
-from farmd.mirror.protocol.arbiter import Claim, Occasion, Register, RegisterAnswer
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import ClearActivityLog, Flush, Persist, StartReceiving
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, PeerSaid
@@ -37,7 +37,7 @@ class Mutant(StrEnum):
     # In the shipped core.
     ALONE_BEFORE_CAS = "alone before the compare-and-swap (rule 3)"
     CLAIM_REPLACED = "a claim forgotten in a crash (rule 8)"
-    UPTODATE_BEFORE_FLUSH = "up to date before the flush (rule 6)"
+    CONSISTENT_BEFORE_FLUSH = "up to date before the flush (rule 6)"
     JOURNAL_CLEARED_EARLY = "a target forgets its journal before it is up to date (rule 6)"
     ANY_BASE = "a journal is taken for valid against any generation (rule 9)"
     OVERWRITTEN_FIRST = "a target is overwritten before its record says that it is not up to date (rule 5)"
@@ -59,7 +59,7 @@ class Mutant(StrEnum):
     STALE_COPY = "the last round of a resync runs while changes go on"
     SETTLED_IN_CACHE = "differences leave the log when the peer has applied them, not when its disk has them"
     ACK_BEFORE_SWITCH = "`Done` is said while the primary still acknowledges alone (rule 6)"
-    RESUMED_EARLY = "changes go on before the stream is attached"
+    THAWED_EARLY = "changes go on before the stream is attached"
     DONE_OVERTAKES = "`Done` overtakes the data (rule 6)"
     # In what the registers use, and in what a core takes for late.
     NO_ARBITER = "no arbiter (rule 2)"
@@ -132,12 +132,12 @@ def _alone_at_once(state: MirrorState, now_ns: int) -> None:
         state.set_gate(AckGate.ALONE)
 
 
-def _not_recorded(state: MirrorState, now_ns: int, occasion: Occasion) -> None:
+def _not_recorded(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:
     """Keep the claim in memory only."""
     if state.record.claim is None:
         generation = state.record.generation
         new = Generation(generation.epoch + 1, state.draw_tag())
-        state.persist(peer_stale=True, claim=Claim(generation, new, occasion))
+        state.persist(peer_stale=True, claim=Claim(generation, new, reason))
         state.out.pop()
     claims.ask_arbiter(state, now_ns)
 
@@ -190,10 +190,10 @@ def _without(missing: ResyncStep) -> Callable[[ResyncProgress], Iterator[ResyncS
     return lambda progress: (step for step in _steps(progress) if step is not missing)
 
 
-def _resumed_early(progress: ResyncProgress) -> Iterator[ResyncStep]:
+def _thawed_early(progress: ResyncProgress) -> Iterator[ResyncStep]:
     for step in _steps(progress):
         if step is ResyncStep.ATTACH:
-            yield ResyncStep.RESUME
+            yield ResyncStep.THAW
         yield step
 
 
@@ -235,7 +235,7 @@ def _hand_forgotten(state: MirrorState, order: Promote) -> Refused | None:
 _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.ALONE_BEFORE_CAS: [(source, "on_lost", _alone_at_once)],
     Mutant.CLAIM_REPLACED: [(claims, "claim_register", _not_recorded)],
-    Mutant.UPTODATE_BEFORE_FLUSH: [(target, "on_done", _durable_at_once)],
+    Mutant.CONSISTENT_BEFORE_FLUSH: [(target, "on_done", _durable_at_once)],
     Mutant.JOURNAL_CLEARED_EARLY: [(target, "on_become_target", _cleared_first)],
     Mutant.ANY_BASE: [(source, "begin_resync", _any_base)],
     Mutant.OVERWRITTEN_FIRST: [(target, "on_become_target", _record_last)],
@@ -250,13 +250,13 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.LOSS_FORGIVEN: [(ActivityLog, "peer_lost", _forgive)],
     Mutant.SENT_TOO_MUCH: [(ActivityLog, "sent", _drop_all_sent)],
     Mutant.FAILURE_FORGOTTEN: [(ActivityLog, "give_back", _forget_taken)],
-    Mutant.NO_INHERITANCE: [(ActivityLog, "cover_unsynced", _nothing)],
+    Mutant.NO_INHERITANCE: [(ActivityLog, "log_unsynced", _nothing)],
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
     Mutant.LOG_IGNORED: [(steps, "resync_steps", _without(ResyncStep.RECEIVE_BITMAP))],
     Mutant.STALE_COPY: [(steps, "resync_steps", _without(ResyncStep.FREEZE))],
     Mutant.SETTLED_IN_CACHE: [(steps, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
     Mutant.ACK_BEFORE_SWITCH: [(steps, "resync_steps", _without(ResyncStep.ATTACH))],
-    Mutant.RESUMED_EARLY: [(steps, "resync_steps", _resumed_early)],
+    Mutant.THAWED_EARLY: [(steps, "resync_steps", _thawed_early)],
     Mutant.DONE_OVERTAKES: [(steps, "resync_steps", _without(ResyncStep.AWAIT_APPLIED))],
     Mutant.LATE_MESSAGES: [(MirrorCore, "_is_late", _messages_count)],
     Mutant.SYNC_NOT_AWAITED: [(datapath, "must_wait", _sync_like_a_write)],

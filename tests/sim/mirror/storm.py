@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 
-from farmd.mirror.changelog.zones import ZoneKind
+from farmd.mirror.activitylog.zones import ZoneKind
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     ClearActivityLog,
     LogUnsynced,
     Persist,
-    Say,
+    SendToPeer,
     SetGate,
     StartReceiving,
     StartResync,
@@ -46,7 +46,7 @@ Script = Generator[Condition, None, None]
 
 STRUCK = (
     Persist,
-    Say,
+    SendToPeer,
     SetGate,
     LogUnsynced,
     StartServing,

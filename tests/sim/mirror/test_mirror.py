@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from bench.mirror_model import caught
-from farmd.mirror.changelog.activitylog import ZONE_TRANSITIONS
+from farmd.mirror.activitylog.activitylog import ZONE_TRANSITIONS
 from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
@@ -80,7 +80,7 @@ def test_a_seed_always_gives_the_same_history() -> None:
 CATCHING_SEEDS = {
     Mutant.ALONE_BEFORE_CAS: 1,
     Mutant.CLAIM_REPLACED: 2,
-    Mutant.UPTODATE_BEFORE_FLUSH: 15,
+    Mutant.CONSISTENT_BEFORE_FLUSH: 15,
     Mutant.JOURNAL_CLEARED_EARLY: 57,
     Mutant.ANY_BASE: 2,
     Mutant.OVERWRITTEN_FIRST: 11,
@@ -102,7 +102,7 @@ CATCHING_SEEDS = {
     Mutant.SETTLED_IN_CACHE: 95,
     Mutant.SYNC_NOT_AWAITED: 64,
     Mutant.ACK_BEFORE_SWITCH: 2,
-    Mutant.RESUMED_EARLY: 8,
+    Mutant.THAWED_EARLY: 8,
     Mutant.DONE_OVERTAKES: 142,
     Mutant.LATE_MESSAGES: 213,
     Mutant.REPAIR_UNMARKED: 117,

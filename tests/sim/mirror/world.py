@@ -319,10 +319,10 @@ class World:
     def persisted(self, host: Host, record: MirrorRecord) -> None:
         """The record is durable. The operator's register follows it."""
         before = host.record.content
-        if record.uptodate and before is not None and not before.uptodate:
+        if record.consistent and before is not None and not before.consistent:
             host.half_synced, host.before = False, None
         host.record.write(record)
-        if self.operator and record.uptodate:
+        if self.operator and record.consistent:
             host.register = followed(host.register, record.generation, host.me)
 
     # ---- people ----
@@ -351,7 +351,7 @@ class World:
             MirrorPhase.SECONDARY,
             MirrorPhase.TARGET,
         }
-        return ordered or not idle or (theirs.uptodate and standing in {Relation.BEHIND, Relation.DIVERGED})
+        return ordered or not idle or (theirs.consistent and standing in {Relation.BEHIND, Relation.DIVERGED})
 
     # ---- applications ----
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from farmd.mirror.changelog.activitylog import ActivityLog, ZoneState
-from farmd.mirror.changelog.zones import Zone
+from farmd.mirror.activitylog.activitylog import ActivityLog, ZoneState
+from farmd.mirror.activitylog.zones import Zone
 from tests.sim.arrows import Arrows
 from tests.sim.patching import patched
 

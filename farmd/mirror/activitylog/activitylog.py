@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from farmd.mirror.changelog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Place, Zone, ZoneKind
+from farmd.mirror.activitylog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Place, Zone, ZoneKind
 from farmd.model.transitions import ANY, Transitions
 
 _ONE_BIT = frozenset({ZoneKind.INODE, ZoneKind.WHOLE, ZoneKind.NAME})
@@ -108,7 +108,7 @@ class ActivityLog:
         """Begin with an empty log, or with the `bitmap` that the journal holds from an earlier run."""
         self._bounds = bounds
         self._paired = False
-        self._covers_unsynced = False
+        self._logs_unsynced = False
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
@@ -193,25 +193,25 @@ class ActivityLog:
         """A checkpoint ended: both disks have every change that the events up to `number` announced."""
         if self._everything is not None and self._everything <= number:
             self._everything = None
-            self._covers_unsynced = False
+            self._logs_unsynced = False
             self._write(EverythingMark(False))
         self._sending = Batch()
         for zone in [zone for zone, at in self._last_event.items() if at <= number]:
             self._drop(zone)
 
-    def cover_unsynced(self) -> None:
+    def log_unsynced(self) -> None:
         """Let the journal say "everything" until `received_is_synced`.
 
         This node has not synced what it received as secondary, and a power loss could take that.
         """
-        self._covers_unsynced = True
+        self._logs_unsynced = True
         self.wants_dump = True
 
     def received_is_synced(self) -> None:
         """What this node received as secondary is on its disk now."""
-        if self._covers_unsynced and self._everything is None:
+        if self._logs_unsynced and self._everything is None:
             self._write(EverythingMark(False))
-        self._covers_unsynced = False
+        self._logs_unsynced = False
 
     # ---- a resync ----
 
@@ -272,7 +272,7 @@ class ActivityLog:
         self._lines = []
         used = {zone.handle for zone in self._last_event}
         self._last_seen = {handle: where for handle, where in self._last_seen.items() if handle in used}
-        unknown = self._covers_unsynced or self._everything is not None
+        unknown = self._logs_unsynced or self._everything is not None
         copy = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
         for zone in self._last_event:
             mark = Mark(zone, self._known(zone), self._is_suspect(zone))

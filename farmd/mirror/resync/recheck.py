@@ -13,7 +13,7 @@ _WHOLE = frozenset({DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.
 """If a directory has one of these findings, the engine has not compared what is below it."""
 
 
-def look_again(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:
+def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:
     """The paths to compare again, for `Options.only` on both nodes. `root_fd` is the source's directory.
 
     A path that ends in a slash means all below it, too. One that ends in `/.` means the attributes of that directory.

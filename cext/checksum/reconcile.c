@@ -86,7 +86,7 @@ static int act(struct target *target, struct listing *listing, const struct entr
 		return -1;
 	switch (verdict->is) {
 	case NAME_UNREADABLE:
-		listing->folder->unsettled = 1;
+		listing->folder->may_differ = 1;
 		return 0;
 	case NAME_LINK:
 		return target->writes ? make_link(target, listing, wanted) : 0;
@@ -128,7 +128,7 @@ static int report_hard_links(struct target *target, struct listing *listing, con
 	return 0;
 }
 
-int settle(struct target *target, struct listing *listing, const struct entry_message *wanted)
+int reconcile(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	struct verdict verdict = {.is = NAME_EQUAL};
 

@@ -9,7 +9,7 @@
 #include <string.h>
 #include "datapath.h"
 
-static uint64_t count_nameless(struct mirror *fs)
+static uint64_t count_unknown_names(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	HOLD_LOCK(&fs->inodes_lock);
@@ -29,9 +29,9 @@ static int gather(struct mirror *fs, struct mirror_handle *out, uint64_t room)
 	return (int)count;
 }
 
-int mirror_nameless(struct mirror *fs, struct mirror_handle *out, int room)
+int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 {
-	uint64_t all = count_nameless(fs);
+	uint64_t all = count_unknown_names(fs);
 	AUTO_FREE struct mirror_handle *handles = calloc(all + 1, sizeof(*handles));
 	int count, found = 0;
 

@@ -5,7 +5,7 @@
 clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
 All else is read-only. There is no network but the loopback. When the script ends, all that it started is killed.
 
-A `TrialRoom` as JSON comes on standard input; `{"status": 0, "seconds": 1.2}` goes out. The script writes to standard
+A `Sandbox` as JSON comes on standard input; `{"status": 0, "seconds": 1.2}` goes out. The script writes to standard
 error.
 """
 
@@ -38,7 +38,7 @@ _TIMED_OUT = 124
 
 
 @dataclass(frozen=True, slots=True)
-class TrialRoom:
+class Sandbox:
     """What to run in the sandbox, and on which clones."""
 
     script: str
@@ -51,17 +51,17 @@ class TrialRoom:
 
 def main() -> None:
     """Set up the sandbox's mounts and loopback, and run the script."""
-    room = TrialRoom(**json.load(sys.stdin))
-    _furnish(room)
+    sandbox = Sandbox(**json.load(sys.stdin))
+    _furnish(sandbox)
     script = Path("/tmp/trial")
-    script.write_text(room.script)
+    script.write_text(sandbox.script)
     script.chmod(0o755)
-    status, seconds = _run(room, script)
+    status, seconds = _run(sandbox, script)
     json.dump({"status": status, "seconds": round(seconds, 2)}, sys.stdout)
 
 
-def _furnish(room: TrialRoom) -> None:
-    clones = {Path(path): os.open(clone, os.O_PATH) for path, clone in room.clones.items()}
+def _furnish(sandbox: Sandbox) -> None:
+    clones = {Path(path): os.open(clone, os.O_PATH) for path, clone in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
     for folder in map(Path, _EMPTY):
         if folder.is_dir() and not folder.is_symlink():
@@ -69,7 +69,7 @@ def _furnish(room: TrialRoom) -> None:
     for path, clone in clones.items():
         path.mkdir(parents=True, exist_ok=True)
         if stat.S_ISBLK(os.fstat(clone).st_mode):
-            mount_device(room.clones[str(path)], path)
+            mount_device(sandbox.clones[str(path)], path)
         else:
             bind(Path(f"/proc/self/fd/{clone}"), path)
             remount(path, read_only=False)
@@ -88,9 +88,9 @@ def _empty(folder: Path) -> None:
         (folder / name).chmod(about.st_mode & 0o7777)
 
 
-def _run(room: TrialRoom, script: Path) -> tuple[int, float]:
+def _run(sandbox: Sandbox, script: Path) -> tuple[int, float]:
     """Run the script. Returns its exit status, and how many seconds it took."""
-    place = next(iter(room.clones))
+    place = next(iter(sandbox.clones))
     owner = os.stat(place).st_uid
     try:
         person = pwd.getpwuid(owner)
@@ -103,13 +103,13 @@ def _run(room: TrialRoom, script: Path) -> tuple[int, float]:
         stdin=subprocess.DEVNULL,
         stdout=sys.stderr,
         cwd=place,
-        env=dict(room.environment),
+        env=dict(sandbox.environment),
         user=owner,
         group=group,
         extra_groups=groups,
     )
     try:
-        status = process.wait(room.within_s)
+        status = process.wait(sandbox.within_s)
     except subprocess.TimeoutExpired:
         status = _TIMED_OUT
     return status, time.monotonic() - began_s

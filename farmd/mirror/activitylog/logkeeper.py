@@ -19,10 +19,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.mirror.changelog.activitylog import ActivityLog, Batch, Bounds
-from farmd.mirror.changelog.journal import JournalDamaged
-from farmd.mirror.changelog.journalfile import JournalFile
-from farmd.mirror.changelog.zones import Bitmap, Place, Zone, ZoneKind, touched, zone_of_name
+from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
+from farmd.mirror.activitylog.journal import JournalDamaged
+from farmd.mirror.activitylog.journalfile import JournalFile
+from farmd.mirror.activitylog.zones import Bitmap, Place, Zone, ZoneKind, touched, zone_of_name
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
@@ -42,12 +42,12 @@ class LogKeeper:
         tell: Callable[[DataEvent], None],
         failed: Callable[[str], None],
         *,
-        covers_unsynced: bool = False,
+        logs_unsynced: bool = False,
     ) -> None:
         """Read the journal and start the threads. A damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
-        `covers_unsynced`: the journal says "everything" only because of `ActivityLog.cover_unsynced`.
+        `logs_unsynced`: the journal says "everything" only because of `ActivityLog.log_unsynced`.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
         self._file = JournalFile(path, mirror)
@@ -55,11 +55,11 @@ class LogKeeper:
             bitmap = self._file.read()
         except JournalDamaged:
             bitmap = Bitmap(everything=True)
-        if covers_unsynced:
+        if logs_unsynced:
             bitmap.everything = False
         self._log = ActivityLog(Bounds(), bitmap)
-        if covers_unsynced:
-            self._log.cover_unsynced()
+        if logs_unsynced:
+            self._log.log_unsynced()
         self._lock = threading.Lock()
         """For the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from farmd.base import handles
-from farmd.mirror.changelog.zones import Place, Zone, ZoneKind
+from farmd.mirror.activitylog.zones import Place, Zone, ZoneKind
 from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)

@@ -17,7 +17,7 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from farmd.mirror.changelog.zones import (
+from farmd.mirror.activitylog.zones import (
     MAX_ZONE_HANDLE_BYTES,
     Bitmap,
     EverythingMark,

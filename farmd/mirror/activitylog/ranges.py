@@ -7,7 +7,7 @@ import errno
 import os
 from collections.abc import Iterable, Iterator
 
-from farmd.mirror.changelog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, Zone, ZoneKind
+from farmd.mirror.activitylog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, Zone, ZoneKind
 
 Range = tuple[int, int]
 """Offset and length in bytes."""
