@@ -4,9 +4,10 @@
     python -m bench.simulate --seeds 20000 --jobs 2 --mutants
 
 Every seed is a farm of its own (2 to 7 nodes, with or without a witness, both timings) that forms, suffers and must
-heal. One seed in sixteen runs over the real wire. A safety figure means nothing without the availability beside it, nor
-without mutants that are caught: both are printed. The exit code is 0 only if nothing was violated, all farms healed and
-every mutant was caught.
+heal. Each seed is ridden twice. In `storms` farm.toml stays as it is, and one seed in sixteen runs over the real wire.
+In `reforms` the servers get differing files, and members and voters change. A safety figure means nothing without the
+availability beside it, nor without mutants that are caught: both are printed. The exit code is 0 only if nothing was
+violated, all farms healed and every mutant was caught.
 """
 
 from __future__ import annotations
@@ -14,26 +15,45 @@ from __future__ import annotations
 import argparse
 import gc
 import json
+import math
 import multiprocessing
 import statistics
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from bench.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
 from bench.report import RESULTS, publish, spread, table
 from farmd.config.farmconfig import Timing
-from tests.sim.forgotten import forgotten_promise, forgotten_view, returned_share
+from tests.sim import reform, reform_mutants
+from tests.sim.forgotten import (
+    forgotten_clients,
+    forgotten_promise,
+    forgotten_roll,
+    forgotten_view,
+    forgotten_voters,
+    returned_share,
+)
 from tests.sim.mutants import Mutant, mutated
 from tests.sim.storm import Outcome, ride
 from tests.sim.takeover import Loss, takeover_ns
 from tests.sim.world import SIM_FAST, SIM_TIMING
 
+Result = TypeVar("Result")
+
 HOUR_NS = 3_600_000_000_000
 MS_NS = 1_000_000
 TIMINGS: dict[str, Timing] = {"100/500": SIM_TIMING, "50/300": SIM_FAST}
+HISTORIES: dict[str, Callable[[int], Outcome]] = {"storms": ride, "reforms": reform.ride}
+_AIMED_AT_REFORMS = {
+    reform_mutants.Mutant.NO_DISK: forgotten_roll,
+    reform_mutants.Mutant.OLD_LIST: forgotten_voters,
+    reform_mutants.Mutant.NO_RESET: forgotten_clients,
+}
+"""Mutants with histories of their own, which by chance are rare."""
 _COLLECT_EVERY = 50
 
 
@@ -41,28 +61,31 @@ def _quiet_worker() -> None:
     gc.disable()
 
 
-def _ride(seed: int) -> Outcome:
+def _tidily(history: Callable[[int], Result], seed: int) -> Result:
     if seed % _COLLECT_EVERY == 0:
         gc.collect()
-    return ride(seed)
+    return history(seed)
 
 
-def _rides(first: int, count: int, jobs: int) -> Iterator[Outcome]:
+def _rides(kind: str, first: int, count: int, jobs: int) -> Iterator[Outcome]:
     seeds = range(first, first + count)
     with multiprocessing.get_context("spawn").Pool(jobs, _quiet_worker) as pool:
-        yield from pool.imap_unordered(_ride, seeds, chunksize=10)
+        yield from pool.imap(partial(_tidily, HISTORIES[kind]), seeds, chunksize=10)
 
 
-def storms(first: int, count: int, jobs: int) -> dict[str, object]:
-    """Ride `count` seeds and sum them up."""
+def storms(kind: str, first: int, count: int, jobs: int, seconds: float) -> dict[str, object]:
+    """Ride `count` seeds of one kind of history, or as many as `seconds` allow, and sum them up."""
     outcomes: list[Outcome] = []
     began = time.monotonic()
-    for outcome in _rides(first, count, jobs):
+    for outcome in _rides(kind, first, count, jobs):
         outcomes.append(outcome)
+        took_s = time.monotonic() - began
         if outcome.violation or outcome.stuck:
-            print(f"seed {outcome.seed}: {outcome.violation or outcome.stuck}", file=sys.stderr, flush=True)
+            print(f"{kind}, seed {outcome.seed}: {outcome.violation or outcome.stuck}", file=sys.stderr, flush=True)
         if len(outcomes) % 1000 == 0:
-            print(f"{len(outcomes)} of {count} seeds, {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
+            print(f"{kind}: {len(outcomes)} of {count} seeds, {took_s:.0f} s", file=sys.stderr, flush=True)
+        if took_s > seconds:
+            break
     healed = sorted(outcome.healed_ns / MS_NS for outcome in outcomes if not outcome.stuck)
     return {
         "first_seed": first,
@@ -114,20 +137,24 @@ def hunt(name: str, limit: int) -> Catch:
     """The first seed below `limit` that exposes a mutant."""
     mutant = Mutant[name]
     gc.disable()
-
-    def caught_tidily(seed: int) -> str | None:
-        if seed % _COLLECT_EVERY == 0:
-            gc.collect()
-        return caught(seed, mutant)
-
     with mutated(mutant):
-        return first_catch(name, limit, caught_tidily)
+        return first_catch(name, limit, partial(_tidily, partial(caught, mutant=mutant)))
+
+
+def hunt_in_reforms(name: str, limit: int) -> Catch:
+    """As `hunt`, for a safeguard of changing files and voters."""
+    mutant = reform_mutants.Mutant[name]
+    history = _AIMED_AT_REFORMS.get(mutant, lambda seed: reform.ride(seed).violation)
+    gc.disable()
+    with reform_mutants.mutated(mutant):
+        return first_catch(name, limit, partial(_tidily, history))
 
 
 def show(results: dict[str, Any]) -> None:
     """The tables for people."""
-    if "storms" in results:
-        print(table(("storms", ""), [(name, short(value)) for name, value in results["storms"].items()]), end="\n\n")
+    for kind in HISTORIES:
+        if kind in results:
+            print(table((kind, ""), [(name, short(value)) for name, value in results[kind].items()]), end="\n\n")
     if "takeover" in results:
         rows = [(name, *row.values()) for name, row in results["takeover"].items()]
         print(table(("takeover, ms", "runs", "min", "p50", "p99", "max"), rows), end="\n\n")
@@ -137,30 +164,34 @@ def show(results: dict[str, Any]) -> None:
 
 def passed(results: dict[str, Any]) -> bool:
     """Nothing violated, everything healed, every mutant caught."""
-    storm = results.get("storms", {})
-    caught_all = all_caught(results.get("mutants", {}))
-    return not storm.get("violations") and not storm.get("not_healed") and caught_all
+    failed = any(results[kind]["violations"] or results[kind]["not_healed"] for kind in HISTORIES if kind in results)
+    return not failed and all_caught(results.get("mutants", {}))
 
 
 def main() -> int:
     """Run what was asked for; parts that were not asked for keep their figures in the JSON file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=20_000, help="fault storms to ride (0: none)")
+    parser.add_argument("--seeds", type=int, default=20_000, help="histories of each kind to ride (0: none)")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="ride each kind for no longer than this")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--takeovers", type=int, default=200, help="runs for each kind of loss (0: none)")
     parser.add_argument("--mutants", action="store_true", help="hunt every mutant")
     parser.add_argument("--limit", type=int, default=5_000, help="seeds to hunt a mutant with")
+    parser.add_argument("--name", default="simulate", help="of the JSON file")
     options = parser.parse_args()
-    known = RESULTS / "simulate.json"
+    known = RESULTS / f"{options.name}.json"
     results: dict[str, Any] = json.loads(known.read_text()) if known.exists() else {}
     if options.takeovers:
         results["takeover"] = takeovers(options.takeovers)
     if options.seeds:
-        results["storms"] = storms(options.first, options.seeds, options.jobs)
+        for kind in HISTORIES:
+            results[kind] = storms(kind, options.first, options.seeds, options.jobs, options.minutes * 60)
     if options.mutants:
         results["mutants"] = hunt_all(Mutant, hunt, options.limit, options.jobs)
-    path = publish("simulate", {name: results[name] for name in ("storms", "takeover", "mutants") if name in results})
+        results["mutants"] |= hunt_all(reform_mutants.Mutant, hunt_in_reforms, options.limit, options.jobs)
+    parts = (*HISTORIES, "takeover", "mutants")
+    path = publish(options.name, {name: results[name] for name in parts if name in results})
     show(results)
     print(f"\nwritten to {path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path}")
     return 0 if passed(results) else 1
