@@ -150,7 +150,14 @@ class Connections:
         """What happened until now."""
         return self._run(self._tally())
 
+    def unanswered_since(self, moment_s: float) -> int:
+        """How many connections have had no answer to a request made after `moment_s` of `time.monotonic`."""
+        return self._run(self._unanswered_since(moment_s))
+
     # -- in the loop's thread -------------------------------------------------------------------------------------
+
+    async def _unanswered_since(self, moment_s: float) -> int:
+        return len(self._places) - sum(client.served_request_s > moment_s for client in self._clients)
 
     async def _tally(self) -> Tally:
         return Tally(
@@ -241,6 +248,8 @@ class _Client(asyncio.Protocol):
     def __init__(self, owner: Connections, place: _Place) -> None:
         self.place = place
         self.node = ""
+        self.served_request_s = 0.0
+        """When it made the last request that was answered."""
         self._owner = owner
         self._transport: asyncio.Transport | None = None
         self._pending = b""
@@ -266,7 +275,8 @@ class _Client(asyncio.Protocol):
         node, serial, number = (found[1].decode(), int(found[2]), int(found[3])) if found else ("", 0, 0)
         stray = self.node != "" and (node, serial, number) != (self.node, self._serial, self._number + 1)
         self.node, self._serial, self._number = self.node or node, serial, number
-        waited = time.monotonic() - (self._asked_at or 0.0)
+        self.served_request_s = self._asked_at or 0.0
+        waited = time.monotonic() - self.served_request_s
         self._asked_at, self._stalled = None, False
         asyncio.get_running_loop().call_later(self._owner.answered(waited, stray=stray), self._ask)
 

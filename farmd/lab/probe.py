@@ -45,12 +45,14 @@ class Takeover:
 class Prober:
     """Sends SYNs of a set of flows in turn, `rate` a second in all, in a thread, between `start` and `stop`."""
 
-    def __init__(self, plan: LabPlan, flows: Sequence[Flow], rate: int) -> None:
+    def __init__(self, plan: LabPlan, flows: Sequence[Flow], rate: int, *, moves: bool = False) -> None:
+        """`moves`: the farm's delivery or virtual MAC changes, so probes go where the client's kernel sends them."""
         if not flows or not 0 < rate <= MAX_RATE:
             raise ValueError(f"a prober needs flows and a rate of 1..{MAX_RATE} a second")
         self._rate = rate
         hosts = {flow: _home_of(plan, flow) for flow in flows}
-        self._senders = {name: _Sender(plan, plan.host(name)) for name in {host.name for host in hosts.values()}}
+        target = None if moves else plan.virtual_mac
+        self._senders = {name: _Sender(plan.host(name), target) for name in {host.name for host in hosts.values()}}
         self._flows = [(flow, self._senders[hosts[flow].name]) for flow in flows]
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -146,9 +148,9 @@ def last_answer_ms(observer: Observer, node: str, fault_ns: int) -> float:
 class _Sender:
     """Sends SYNs from one client host."""
 
-    def __init__(self, plan: LabPlan, host: Host) -> None:
+    def __init__(self, host: Host, target: bytes | None) -> None:
         self._mac = host.links[0].mac
-        self._target = plan.virtual_mac
+        self._target = target
         self._sockets = in_namespace(host.namespace, partial(self._open, host.links[0].device))
 
     def _open(self, device: str) -> dict[int, socket.socket]:

@@ -3,8 +3,10 @@
 
     python -m tests.lab.administrator --minutes 60
 
-No SYN is ever answered by two nodes, and no connection ends but those of a server that was told to leave. A run that
-fails prints its seed, and does the same again with `--seed`. `tests.lab.wishes` has what he writes into farm.toml.
+No SYN is ever answered by two nodes, and no connection ends but those of a server that was told to leave. After each
+duty, and while a server is drained or removed, every new client and every connection is answered again. How long they
+waited is printed, not judged. A run that fails prints its seed, and does the same again with `--seed`.
+`tests.lab.wishes` has what he writes into farm.toml.
 """
 
 from __future__ import annotations
@@ -33,12 +35,14 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole
 from farmd.lab.observer import Observation, Observer
-from farmd.lab.plan import VIP, LabPlan
+from farmd.lab.packets import Flow
+from farmd.lab.plan import SERVICE_PORTS, VIP, LabPlan
 from farmd.lab.probe import Prober
 from tests.lab.builds import ROOT, another_layout, another_program, new_build, upgrade
 from tests.lab.reloads import file_of, wait_in_force
+from tests.lab.served import longest_wait_ms, unserved
 from tests.lab.test_neighbours import known_mac
-from tests.lab.wishes import CHOICES, KEY_FILES, NODES, OTHER_MACS, UNAGREED, Wishes
+from tests.lab.wishes import ADDRESSES, CHOICES, KEY_FILES, NODES, OTHER_MACS, UNAGREED, Wishes
 
 PATIENCE_S = 90
 UPGRADE = "another build"
@@ -55,6 +59,8 @@ class Administrator:
     def __init__(self, farm: Farm, rng: random.Random, builds: Sequence[Path]) -> None:
         self.left: set[str] = set()
         """Servers that the last duty told to leave, so that their connections ended."""
+        self.look: Callable[[], None] = lambda: None
+        """He calls it where a duty rests half-way, and all clients must be served."""
         self._farm = farm
         self._random = rng
         self._builds = builds
@@ -75,6 +81,7 @@ class Administrator:
         if len(builds) > 1:
             self.duties[UPGRADE] = self._upgrade
         self._write_keys(file_of(farm, "node1", KEY_FILES[0]).read_text())
+        assert farm.lab.exec("node2", ["ip", "address", "add", f"{ADDRESSES[1]}/24", "dev", "eth0"]).returncode == 0
 
     def troubles(self) -> str:
         """What the nodes say that could explain a loss; a machine that stood still for longer than a lease is one."""
@@ -153,6 +160,7 @@ class Administrator:
         node = self._random.choice(self._present())
         self._farm.lab.api("node1").drain(node)
         self._farm.wait(f"{node} is drained", lambda: self._farm.buckets("node1")[node] == 0, seconds=PATIENCE_S)
+        self.look()
         self._farm.lab.api("node1").ready(node)
         self._farm.wait_serving(self._present(), seconds=PATIENCE_S)
 
@@ -198,6 +206,7 @@ class Administrator:
         farm.lab.api(node).leave(within_s=1)
         farm.wait(f"{node} has left", lambda: farm.buckets("node1")[node] == 0, seconds=PATIENCE_S)
         self._change(absent=node)
+        self.look()
         self._wishes = replace(self._wishes, absent="")
         for other in NODES:
             file_of(farm, other).write_text(self._wishes.written(self._texts[other]))
@@ -228,6 +237,36 @@ def judge(since: Tally, seen: Observation, administrator: Administrator) -> None
     assert (lost, since.strays, seen.clean) == ({}, 0, True), (since, seen)
 
 
+def watch(duty: str, administrator: Administrator, plan: LabPlan, flows: Sequence[Flow], held: Connections) -> None:
+    """Have one duty done under the observer's eyes. AssertionError if clients came to harm or get no answer."""
+    before, began_s = held.tally(), time.monotonic()
+    neglected: list[str] = []
+    administrator.left.clear()
+    with Observer(plan, moves=True, other_macs=OTHER_MACS) as observer:
+        administrator.look = lambda: neglected.extend(unserved(observer, flows, held, PATIENCE_S))
+        administrator.duties[duty]()
+        administrator.look()
+    since, seen = held.tally().since(before), observer.observation()
+    print(
+        f"{duty}: {time.monotonic() - began_s:.1f} s, {seen.answered} of {seen.syns} SYNs answered, "
+        f"{since.lost} connections lost; longest wait of a new client {longest_wait_ms(observer.asked()):.0f} ms, "
+        f"of a connection since the storm began {since.longest_ms:.0f} ms",
+        flush=True,
+    )
+    judge(since, seen, administrator)
+    assert not neglected, f"{duty}: {'; '.join(neglected)}"
+
+
+def probed_flows(plan: LabPlan) -> list[Flow]:
+    """One from each client address to each port."""
+    return [
+        flow
+        for port in SERVICE_PORTS
+        for ipv6 in (False, True)
+        for flow in probe.flows_of(plan, 1, vport=port, ipv6=ipv6)
+    ]
+
+
 def at_random(seconds: float) -> Agenda:
     """Any duty after any other, until the time is over."""
 
@@ -250,18 +289,11 @@ def storm(seed: int, agenda: Agenda, builds: Sequence[Path] = (ROOT,)) -> None:
         try:
             farm.lab.up()
             farm.wait_serving(NODES, seconds=PATIENCE_S)
-            flows = probe.flows_of(plan, 1) + probe.flows_of(plan, 1, ipv6=True)
-            with Connections(plan, 200) as connections, Prober(plan, flows, 500):
+            flows = probed_flows(plan)
+            with Connections(plan, 200) as connections, Prober(plan, flows, 500, moves=True):
                 administrator = Administrator(farm, rng, builds)
                 for duty in agenda(list(administrator.duties), rng):
-                    before, began_s = connections.tally(), time.monotonic()
-                    administrator.left.clear()
-                    with Observer(plan, moves=True, other_macs=OTHER_MACS) as observer:
-                        administrator.duties[duty]()
-                    since, seen = connections.tally().since(before), observer.observation()
-                    took_s = time.monotonic() - began_s
-                    print(f"{duty}: {took_s:.1f} s, {seen.syns} SYNs, {since.lost} connections lost", flush=True)
-                    judge(since, seen, administrator)
+                    watch(duty, administrator, plan, flows, connections)
         except (AssertionError, FarmError):
             print("" if administrator is None else administrator.troubles())
             raise

@@ -11,8 +11,13 @@ import pytest
 from farmd.config import farmfile
 from farmd.config.farmshape import FarmFile, known_keys, tables_of
 from farmd.lab import render
+from farmd.lab.connections import Connections
+from farmd.lab.observer import Observer
 from farmd.lab.plan import LabPlan
-from tests.lab.administrator import at_random, storm
+from farmd.lab.probe import Prober
+from tests.lab.administrator import PATIENCE_S, at_random, probed_flows, storm
+from tests.lab.conftest import MakeFarm
+from tests.lab.served import unserved
 from tests.lab.wishes import CHOICES, LEFT_ALONE, NODES, Wishes
 
 SEED = 6
@@ -34,7 +39,7 @@ def _entries(wishes: Wishes) -> set[tuple[str, str]]:
 
 def test_a_duty_changes_each_key_of_farm_toml_unless_a_reason_is_given() -> None:
     others = [Wishes(**{wish: value}) for wish, values in CHOICES.values() for value in values]  # type: ignore[arg-type]
-    others += [Wishes(other_mac=True), Wishes(absent="node4")]
+    others += [Wishes(other_mac=True)]
     changed = {key for wishes in others for key, _ in _entries(wishes) ^ _entries(Wishes())}
     keys = {f"{table}.{key}" for table in tables_of(FarmFile) if table not in LEFT_ALONE for key in known_keys(table)}
 
@@ -45,3 +50,26 @@ def test_a_duty_changes_each_key_of_farm_toml_unless_a_reason_is_given() -> None
 @pytest.mark.lab
 def test_nobody_notices_half_a_minute_of_an_administrators_work() -> None:
     storm(SEED, at_random(30))
+
+
+@pytest.mark.root
+@pytest.mark.lab
+def test_the_storm_would_notice_clients_that_get_nothing(make_farm: MakeFarm) -> None:
+    """A firewall on one server swallows its answers: nothing is reset, and nothing is answered twice."""
+    farm = make_farm()
+    plan = farm.lab.plan
+    flows = probed_flows(plan)
+    swallow = "table inet mute { chain out { type filter hook output priority 0; tcp sport { 80, 81 } drop; }; }"
+    with Observer(plan) as observer:
+        with Connections(plan, 0) as none:
+            assert "the observer saw no SYN" in unserved(observer, flows, none, 0)
+        with Connections(plan, 60) as held, Prober(plan, flows, 500, moves=True):
+            assert unserved(observer, flows, held, PATIENCE_S) == []
+            assert farm.lab.exec("node2", ["nft", swallow]).returncode == 0
+            try:
+                new, old = unserved(observer, flows, held, 1)
+            finally:
+                farm.lab.exec("node2", ["nft", "delete table inet mute"])
+            assert "new clients get no answer" in new
+            assert "connections hang" in old
+            assert unserved(observer, flows, held, PATIENCE_S) == []

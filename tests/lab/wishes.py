@@ -11,6 +11,8 @@ from tests.lab.reloads import DELIVERIES
 
 NODES = ("node1", "node2", "node3", "node4")
 SECOND_VIP = "10.77.0.101"
+ADDRESSES = ("10.77.0.12", "10.77.0.62")
+"""node2 has both; farm.toml names one. The lab writes the first."""
 KEY_FILES = ("farm.key", "other.key")
 """Both have the same keys."""
 OTHER_MACS = (bytes.fromhex("02fa00000010"), bytes.fromhex("03fa00000010"))
@@ -41,6 +43,7 @@ class Wishes:
     """Its port; 0: none."""
     health: int = 0
     notify: bool = False
+    address: str = ADDRESSES[0]
     absent: str = ""
 
     @property
@@ -55,6 +58,7 @@ class Wishes:
         text = text.replace('affinity = "client-ip"\n', f'affinity = "{self.affinity}"\n')
         text = text.replace('timing = "default"', f'timing = "{self.timing}"')
         text = text.replace(f'key_file = "{KEY_FILES[0]}"', f'key_file = "{self.key_file}"')
+        text = text.replace(f'"{ADDRESSES[0]}"', f'"{self.address}"')
         text = text.replace(DELIVERIES["flood"], self._farm_keys())
         if self.group:
             text = text.replace("port = 80\n", 'port = 80\ngroup = "web"\n') + '\n[[group]]\nname = "web"\n'
@@ -94,7 +98,7 @@ _EITHER = (False, True)
 CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "a weight": ("weight", (50, 100, 200)),
     "a weight in a group": ("group_weight", (50, 100, 200)),
-    "an affinity": ("affinity", ("client-ip", "client-network")),
+    "an affinity": ("affinity", ("client-ip", "client-network", "client-ip-port")),
     "a group": ("group", _EITHER),
     "a rule": ("rule", _EITHER),
     "a VIP": ("vip", _EITHER),
@@ -104,6 +108,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "packets without a rule": ("drop_without_rule", _EITHER),
     "the deadline of drains": ("drain_deadline_s", (_DAY_S, 2 * _DAY_S)),
     "the port": ("port", (4804, 4900)),
+    "a server's address": ("address", ADDRESSES),
     "the voters": ("voters", ((), NODES[:1], NODES[:3])),
     "the key file": ("key_file", KEY_FILES),
     "the metrics": ("metrics", (0, 4805, 4815)),
@@ -117,10 +122,12 @@ LEFT_ALONE = {
     "farm.name": "another name is refused",
     "farm.profile": "only a farm of two has another one; tests/lab/test_reload.py changes it there",
     "farm.third_vote": "only a farm of two asks it",
+    "member.name": "the lab finds a server by its name",
+    "member.number": "a server with another number needs a new engine, which resets its connections",
     "member.role": "a node that becomes a witness has to end its connections",
     "vip.on_host": "it is for delivery external, and a change to that resets connections",
     "notify.user": "the lab has no mail server to log in to",
     "notify.password_file": "the lab has no mail server to log in to",
-    "node": "it names the server's own interfaces and files, by which the lab finds it",
+    "node": "it names the server's own interfaces and files, by which the lab finds it; see docs/cluster.md",
 }
 """Keys and tables of farm.toml that no duty changes, and why."""
