@@ -314,6 +314,12 @@ def test_no_bucket_is_served_twice_whatever_files_come(batch: int) -> None:
     assert [outcome.seed for outcome in outcomes if outcome.stuck] == []
 
 
+def test_voters_change_though_a_disk_has_both_lists_under_a_newer_ballot() -> None:
+    """That disk takes the present roll, so it is no refuser. But it would never write the roll with one list."""
+    outcome = reform.ride(557)
+    assert (outcome.violation, outcome.stuck) == (None, None)
+
+
 CATCHING_SEEDS = {Mutant.ONE_LIST: 177, Mutant.NO_RELEASE: 16}
 
 

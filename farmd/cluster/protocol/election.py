@@ -231,7 +231,8 @@ class Election:
         A quick disk that has written the very roll that we ask for is no reason: a slow disk would never catch up.
         """
         ended = base.ended(self._ballot)
-        is_asked = ended == self._roll and all(map(ended.covers, self._refusers.values()))
+        disks = [peer.disk for peer in self._state.peers.values() if peer.disk is not None]
+        is_asked = ended == self._roll and all(map(ended.covers, (*self._refusers.values(), *disks)))
         return base.adding(self._ballot) if self._latest > base.since and not is_asked else ended
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
