@@ -112,15 +112,17 @@ def leave(
     `farmctl drain` lasts, and `farmctl remove` on another node is for good.
 
     To cut no connection, first run `farmctl drain`, which waits for the last one. Refused if the nodes that stay could
-    not go on: too few of them vote, or none serves.
+    not go on: too few of them vote, or none serves. If that comes about while this node waits, it stays.
     """
     client = session.client()
+    seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
     answer = client.leave(force=force, within_s=within)
     session.show(answer, answer.data["text"], stream=not no_wait)
     last: DrainProgress | None = None
     while not no_wait:
         try:
             status = client.status().data
+            events = client.events(after=seen).data["events"]
         except TimedOut:
             continue  # It starts again, as for another configuration, and goes on.
         except DaemonUnreachable:
@@ -129,8 +131,10 @@ def leave(
         if me is None:
             return  # It goes on for its mirrors alone.
         current = DrainProgress(me["name"], me["state"], me["connections"])
-        if last is not None and last.state == MemberState.DRAINING and current.state == MemberState.UP:
-            raise Refused(me["name"], "it stays, because `farmctl ready` has ended its drain", "Run this again")
+        for event in events:
+            if event["type"] == "leave.failed":
+                raise Refused("leave", event["text"], "See `farmctl status`, then run this again")
+            seen = event["id"]
         if current != last:
             _show(session, current)
         last = current

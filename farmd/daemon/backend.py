@@ -106,6 +106,8 @@ class DaemonBackend(ServerBackend):
         target = self._serving(member)
         if alone:
             return await self._go_on_alone(target)
+        if target.id == self._config.me.id:
+            self.departure.take_back()
         await self._engine.ask("request", kind="ready", member=target.id, lasting=True)
         self._events.append("ready.requested", f"{member} is to serve again", {"member": member})
         return Operation(accepted=True, text=f"{member} takes its share again from the next view on")
@@ -152,7 +154,7 @@ class DaemonBackend(ServerBackend):
         """Leave the farm in the planned way, after a drain; farmd ends once the engine has left."""
         if not force:
             refuse_dark_leave(self._config, await self._engine.report(), self._movable())
-        self.departure.begin(within_s)
+        self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
         return Operation(accepted=True, text=f"{self.name} takes no new clients, and leaves {when}")

@@ -11,20 +11,25 @@ from pathlib import Path
 
 from farmd.base.clock import boot_ns
 from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.part import TellEvent
+from farmd.daemon.refusals import refuse_dark_leave
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData
-from farmd.model.nodes import MemberState
+from farmd.model.nodes import SILENT, MemberState
 from farmd.modules.memory import boot_id
 
 _LOOK_S = 0.25
 _MARK = "departs"
 """A file in the state folder. It exists while this node is drained only in order to leave. It holds the server's boot
-id and the deadline in CLOCK_BOOTTIME nanoseconds.
+id, the deadline in CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order was that.
 """
+_FORCED = " forced"
+_TURN_S = 1.0
+"""Nodes that are to leave together go by their numbers, this far apart: each must see the one before go."""
+_READY = "`farmctl ready` has ended its drain"
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
@@ -39,7 +44,7 @@ def mark_of(config: FarmConfig) -> Path:
 def left_s(config: FarmConfig) -> float | None:
     """How long the connections still have, if a restart of farmd has just interrupted a departure."""
     with suppress(OSError, ValueError):
-        boot, until_ns = mark_of(config).read_text().split()
+        boot, until_ns, *_ = mark_of(config).read_text().split()
         rest_s = (int(until_ns) - boot_ns()) / 1e9
         if boot == boot_id() and rest_s > -_RESTART_S:
             return max(rest_s, 0.0)
@@ -47,7 +52,10 @@ def left_s(config: FarmConfig) -> float | None:
 
 
 class Departure:
-    """Takes this node out of the farm. A second order replaces the first order's deadline, and `ready` ends it."""
+    """Takes this node out of the farm. A second order replaces the first order's deadline, and `ready` ends it.
+
+    Other nodes may leave or fail while this one waits. So it asks again at the end whether the farm can do without it.
+    """
 
     def __init__(
         self,
@@ -69,21 +77,29 @@ class Departure:
         """When the node leaves though it has connections, and when though it has a module that could move."""
         self._was_drained = False
         """A view has shown this node as drained since the order to leave."""
+        self._is_forced = False
 
-    def begin(self, within_s: float) -> None:
-        """Drain for so many seconds at most, then leave. Returns at once."""
+    def begin(self, within_s: float, *, force: bool = False) -> None:
+        """Drain for so many seconds at most, then leave; with `force` even if nobody serves then. Returns at once."""
         if self._task is not None:
             self._task.cancel()
         self._until_ns = boot_ns() + round(within_s * 1e9)
         self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
-        self._was_drained = False
+        self._was_drained, self._is_forced = False, force
         self._task = asyncio.create_task(self._go(), name="departure")
 
     def go_on(self) -> None:
         """Resume a departure that a restart of farmd interrupted."""
         if (rest_s := left_s(self._config)) is not None:
             self._drained_by_us = True
-            self.begin(rest_s)
+            self.begin(rest_s, force=self._mark.read_text().endswith(_FORCED))
+            self._was_drained = True  # If the drain is over, somebody has ended it while farmd was away.
+
+    def take_back(self) -> None:
+        """A person wants this node to serve. No view may have shown its drain yet."""
+        if self._task is not None and not self._task.done() and not self._engine.leaving:
+            self._task.cancel()
+            self._stay(_READY)
 
     def problems(self) -> Iterator[ProblemData]:
         """For `status`: what a departure still waits for."""
@@ -102,18 +118,23 @@ class Departure:
         return (self._handed_over_ns if self._movable() else self._until_ns) - boot_ns()
 
     async def _go(self) -> None:
-        while self._left_ns() > 0:
+        while True:
             with suppress(FarmError):  # The engine died; the supervisor replaces it.
                 report = await self._engine.report()
                 if self._is_taken_back(report):
-                    self._drained_by_us = False
-                    self._mark.unlink(missing_ok=True)
-                    text = "this node stays in the farm, because `farmctl ready` has ended its drain"
-                    self._tell("leave.failed", text)
+                    self._stay(_READY)
                     return
-                if await self._is_free(report) and not self._movable():
+                if self._left_ns() > 0 and await self._is_free(report) and not self._movable():
                     break
+            if self._left_ns() <= 0:
+                break
             await asyncio.sleep(_LOOK_S)
+        if not self._is_forced and (why := await self._why_needed()):
+            if self._drained_by_us:
+                with suppress(FarmError):
+                    await self._engine.ask("request", kind="ready", member=self._me, lasting=True)
+            self._stay(why)
+            return
         self._engine.leaving = True
         try:
             await self._engine.ask("request", kind="leave", ready=self._drained_by_us)
@@ -121,6 +142,28 @@ class Departure:
         except FarmError as error:
             self._engine.leaving = False
             self._tell("leave.failed", str(error))
+
+    async def _why_needed(self) -> str:
+        """Why the farm cannot do without this node now; "" if it can."""
+        try:
+            if (view := (await self._engine.report()).view) is not None:
+                await asyncio.sleep(_TURN_S * sum(node < self._me for node in view.drained & view.members))
+            report = await self._engine.report()
+            heard = {peer.id for peer in report.peers if peer.state not in SILENT}
+            if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:
+                await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
+                report = await self._engine.report()
+            refuse_dark_leave(self._config, report, self._movable())
+        except Refused as error:
+            return error.cause
+        except FarmError:
+            pass  # Without an engine this node neither votes nor serves.
+        return ""
+
+    def _stay(self, why: str) -> None:
+        self._drained_by_us = False
+        self._mark.unlink(missing_ok=True)
+        self._tell("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
 
     def _is_taken_back(self, report: EngineReport) -> bool:
         """Whether a person has ended the drain, on any node."""
@@ -139,7 +182,8 @@ class Departure:
         if others and others <= report.view.drained:
             return True  # The drained nodes serve once this node has left. While it drained, no node would.
         self._drained_by_us = True
+        mark = f"{boot_id()} {self._until_ns}{_FORCED if self._is_forced else ''}"
         with suppress(OSError):
-            await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}".encode())
+            await asyncio.to_thread(replace_file, self._mark, mark.encode())
         await self._engine.ask("request", kind="drain", member=self._me)
         return False

@@ -76,6 +76,22 @@ def test_a_node_that_leaves_waits_no_longer_than_it_was_told(make_farm: MakeFarm
         farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left", seconds=15)
 
 
+def test_of_two_nodes_that_are_to_leave_at_once_one_stays_for_the_majority(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    with Connections(farm.lab.plan, 30):
+        for node in ("node2", "node3"):
+            farm.lab.api(node).leave(within_s=3)
+        stays = farm.lab.api("node3")
+        farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left", seconds=15)
+        farm.wait_serving(["node1", "node3"], seconds=15)
+        assert "1 of 3 voters would stay" in farm.first_event("node3", "leave.failed", after=0)["text"]
+
+        stays.leave(force=True, within_s=1)
+        stays.ready("node3")  # Before a view has shown the drain.
+        time.sleep(3)
+        assert state_of(farm, "node3") in ("up", "draining")
+
+
 def state_of(farm: Farm, node: str) -> str:
     """As node1 sees it."""
     return next(one["state"] for one in farm.status("node1")["members"] if one["name"] == node)

@@ -193,13 +193,18 @@ def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
     assert ctl(farm, "weight", "node2", "--group", "nope") == 4
 
 
-def test_leave_waits_no_longer_when_the_node_is_made_ready(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    states, usual = ["draining", "up"], farm.backend.status
+def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
+    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    usual, reasons = farm.backend.status, ["too few would stay", "`farmctl ready` was run"]
 
     async def status() -> FarmStatus:
-        said = await usual()
-        next(member for member in said["members"] if member["self"])["state"] = states.pop(0)
-        return said
+        if not reasons:
+            raise DaemonUnreachable("farmd", "it ended", "-")
+        farm.backend.log.append("leave.failed", reasons.pop(0), {})
+        return await usual()
 
     monkeypatch.setattr(farm.backend, "status", status)
-    assert ctl(farm, "leave") == 8
+    for reason in tuple(reasons):
+        assert ctl(farm, "leave") == 8
+        assert reason in capsys.readouterr().err

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -12,10 +13,12 @@ from typing import Any, cast
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.settings import Orders
+from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.departure import Departure, mark_of
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.supervisor import EngineSupervisor
+from farmd.model.nodes import MemberState
 from farmd.model.view import ConfigId, weights_table
 from tests.unit import farms
 
@@ -70,7 +73,7 @@ def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:
     async def scene() -> None:
         before, after = (Departure(supervisor, config, lambda *_: None) for _ in range(2))
         before.begin(0.5)
-        while not mark_of(config).exists():  # noqa: ASYNC110
+        while not engine.asked:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         assert before._task is not None
         before._task.cancel()
@@ -144,3 +147,61 @@ def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tm
         assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving["text"])
 
     asyncio.run(scene())
+
+
+def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], None], *, force: bool = False) -> str:
+    """Order a leave, and let farmd start again after `meanwhile`. Returns what it has told."""
+    told: list[str] = []
+    config.state_dir.mkdir()
+
+    async def scene() -> None:
+        supervisor = cast(EngineSupervisor, engine)
+        before, after = (Departure(supervisor, config, lambda _, text, *__: told.append(text)) for _ in range(2))
+        before.begin(0.3, force=force)
+        while not engine.asked:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert before._task is not None
+        before._task.cancel()
+        meanwhile()
+        after.go_on()
+        assert after._task is not None
+        await after._task
+
+    asyncio.run(scene())
+    assert not mark_of(config).exists()
+    return "".join(told)
+
+
+def lose_node3(engine: ObedientEngine) -> None:
+    *others, last = engine.said.peers
+    engine.said = replace(engine.said, peers=(*others, replace(last, state=MemberState.FAILED)))
+
+
+def test_a_leave_is_given_up_if_the_majority_has_come_to_need_this_node(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), lambda: lose_node3(engine))
+    assert engine.asked == ["drain", "ready"]
+    assert not engine.leaving
+
+
+def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+
+    def node3_goes() -> None:
+        engine.said = farms.report(farms.view(frozenset({ONE, TWO}), drained=frozenset({ONE})))
+        asyncio.get_running_loop().call_later(1, lose_node3, engine)
+
+    assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), node3_goes)
+
+
+def test_a_forced_leave_stays_forced_when_farmd_starts_again(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    assert leave(engine, farms.config(tmp_path), lambda: lose_node3(engine), force=True) == ""
+    assert engine.asked == ["drain", "leave"]
+
+
+def test_ready_ends_a_leave_also_while_farmd_starts_again(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    undrained = engine.said
+    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), lambda: setattr(engine, "said", undrained))
+    assert engine.asked == ["drain"]
