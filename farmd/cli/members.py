@@ -139,7 +139,7 @@ def _check_away(others: Sequence[MemberData], force: bool) -> None:
 def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
     """Drained for a minute at most, and then out. A witness has no clients.
 
-    Of two servers it stays in until the new configuration lets the other one serve alone.
+    If the others need its vote, as one of two does, it stays in until the new configuration lets them do without it.
     """
     node = member["name"]
     there = changed(session, node=node).client()
@@ -151,7 +151,10 @@ def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
         note(f"{node} gets no new clients; its connections have {_LEAVE_S} s to end")
         _wait_state(session, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:
-        there.leave(force=True, within_s=0)
+        try:
+            there.leave(force=False, within_s=0)
+        except Refused:
+            return
         if not _wait_state(session, node, SILENT, _EVERYWHERE_S):
             raise TimedOut(f"node {node}", "it does not leave the farm", f"Switch {node} off, then run this again")
 

@@ -41,8 +41,10 @@ class Cluster:
         return self
 
     def leave(self, *, force: bool, within_s: int) -> None:
-        assert (force, within_s) == (True, 0)
-        self.members = [{**one, "state": "left"} if one["name"] == self.asked[-1] else one for one in self.members]
+        assert within_s == 0
+        if not force and 2 * (sum(one["state"] != "left" for one in self.members) - 1) <= len(self.members):
+            raise Refused("leave", "too few voters would stay", "Use --force")
+        self.members[-1]["state"] = "left"
 
     def status(self) -> Any:
         return SimpleNamespace(data={"members": self.members})
@@ -106,6 +108,22 @@ def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(members, "change", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
+
+
+def test_a_server_whose_vote_is_needed_is_not_made_to_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+    """One of four is off. Without a second one nobody would serve."""
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3, "left"), member(4, "drained")]
+
+    def refuse(*_: object, **_how: object) -> int:
+        raise Refused("the configuration", "only 2 of 4 voters can be reached", "Bring them back")
+
+    monkeypatch.setattr(cluster, "drain", lambda *_, **_how: None)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", refuse)
+    with pytest.raises(Refused, match="only 2 of 4"):
+        members.remove(Session.from_environment(), "node4", force=True)
+    assert cluster.members[3]["state"] == "drained"
 
 
 def test_a_server_is_asked_itself_to_let_its_clients_go(monkeypatch: pytest.MonkeyPatch) -> None:
