@@ -195,6 +195,7 @@ def _problems(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[ProblemData]:
     yield from _configuration_problems(config, report)
+    yield from _dark_groups(config, report) if lease["valid"] else ()
     if not lease["valid"] and config.me.role is Role.NODE:
         step, order = _without_lease(config, report, members)
         yield ProblemData(
@@ -224,6 +225,22 @@ def _problems(
     for warning in report.warnings:
         text, _, step = warning.partition(". ")
         yield ProblemData(severity="warning", text=text, next_step=step)
+
+
+def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+    """Groups that people's orders have left without a node. A module's group has problems of its own."""
+    view, modules = report.view, {module.name for module in config.modules}
+    if view is None or not report.started:
+        return
+    for group in config.groups:
+        weights = view.weights[group.index]
+        is_ordered = all(node in view.drained or not weights[node] for node in view.members)
+        if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
+            yield ProblemData(
+                severity="error",
+                text=f"no node takes new clients of group {group.name}: each is away, drained or has the weight 0",
+                next_step="Run `farmctl ready NODE` or `farmctl weight NODE 100`",
+            )
 
 
 def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> tuple[str, str]:

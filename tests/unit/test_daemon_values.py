@@ -95,6 +95,17 @@ def with_files(report: EngineReport, *files: ConfigId) -> EngineReport:
     return replace(report, peers=tuple(replace(peer, config_ids=(file, farms.FILE)) for peer, file in peers))
 
 
+def test_a_group_whose_clients_no_node_takes_is_an_error() -> None:
+    """Orders that were given at the same moment on several nodes are each allowed, and together too many."""
+    drained = farms.view(drained=frozenset(farms.NODES))
+    first, second, *_ = problems(farms.report(drained))
+    assert first.startswith("error: no node takes new clients of group default: ")
+    assert second.startswith("error: no node takes new clients of group heavy: ")
+    view = farms.view()
+    (text,) = problems(farms.report(replace(view, weights=(view.weights[0], bytes(len(view.weights[1]))))))
+    assert "group heavy" in text
+
+
 def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first() -> None:
     view = replace(farms.view(), config_id=ConfigId(1))
     report = farms.report(view, deadline_ns=0)
