@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -54,7 +55,7 @@ AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, An
 """POSTs to another server's API and returns the answer's data. Raises FarmError; one of `_AWAY` if it is away."""
 
 MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
-"""Takes the newest revision; returns the next revision's files and the change in words. May raise any FarmError."""
+"""Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
 
 
 class Changed(NamedTuple):
@@ -114,6 +115,7 @@ class ConfigurationKeeper:
         """
         self.unfit: tuple[RevisionRank, str] | None = None
         """A revision that this server could not take, and why."""
+        self.reloaded: Mapping[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
 
@@ -127,32 +129,37 @@ class ConfigurationKeeper:
         known = self.archive.newest()
         return _revision_zero(self.here()[1]) if known is None else known.revision
 
+    def basis(self) -> Revision:
+        """What a change begins with: the newest revision, with the files that reloads have put in force since."""
+        newest = self.newest()
+        return replace(newest, files=self.reloaded.get(newest.rank, newest.files))
+
     def newest_config(self) -> FarmConfig:
-        """The newest revision, parsed for this server. It lacks edits of farm.toml that were not applied."""
-        return folder.check(self.newest().files, self.farm_toml)
+        """`basis`, parsed for this server. It lacks edits of farm.toml that are not in force."""
+        return folder.check(self.basis().files, self.farm_toml)
 
     # -- orders of people -----------------------------------------------------------------------------------------
 
     async def change(
         self, make: MakeFiles, by: str, *, alone: bool = False, confirm_s: int = 0, content: MirrorContent = NO_CONTENT
     ) -> Changed:
-        """Make the next revision on all servers. `make` derives its files from the newest revision.
+        """Make the next revision on all servers. `make` derives its files from `basis`.
 
         Refused if another server has something newer, or without a majority unless `alone`.
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
-            old = await asyncio.to_thread(self.newest)
+            old, basis = await asyncio.to_thread(self.newest), await asyncio.to_thread(self.basis)
             # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
-            files, why = await asyncio.to_thread(make, old)
-            if old.number and old.files == files and not old.confirm_s:
+            files, why = await asyncio.to_thread(make, basis)
+            if old.number and old.files == basis.files == files and not old.confirm_s:
                 if is_late:
                     self._reload()
                 return Changed(old, old, ())
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
             after = await asyncio.to_thread(self._check, files)
-            before = await asyncio.to_thread(folder.check, old.files, self.farm_toml)
+            before = await asyncio.to_thread(folder.check, basis.files, self.farm_toml)
             check_change(before, after)
             await try_store(before, after, files)
             # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.

@@ -113,8 +113,9 @@ class ConfigurationApi(Part):
         newest = await asyncio.to_thread(self._keeper.newest)
         # Only the daemon that starts after a change knows whether that change is in force.
         is_in_force = newest.rank == self._began_with and self._is_in_force
-        known = {"revision": newest.summary(), "farm_toml": newest.files.farm_toml, "is_in_force": is_in_force}
-        texts = {path.rpartition("/")[0]: file for path, file in newest.files.modules.items() if path.endswith(_MODULE)}
+        files = (await asyncio.to_thread(self._keeper.basis)).files
+        known = {"revision": newest.summary(), "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(_MODULE)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
         # A removal that is not in force yet has not restarted farmd.
@@ -181,7 +182,7 @@ class ConfigurationApi(Part):
     async def _compare(self, request: Request) -> Mapping[str, Any]:
         """Check what `_change` would make, and say what it changes."""
         body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on"}, most_bytes=_MOST_BYTES)
-        newest = await asyncio.to_thread(self._keeper.newest)
+        newest = await asyncio.to_thread(self._keeper.basis)
         files, _ = await asyncio.to_thread(self._proposed, body, newest)
         changes = await asyncio.to_thread(self._changes, newest.files, files)
         return _said(newest, "this is what would change", changes) | {"files": edited(newest.files, files)}

@@ -21,11 +21,16 @@ from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
+from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.host import interfaces
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
+from farmd.revisions import folder
+from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import has_majority
+from farmd.revisions.files import FARM_KEY, ClusterFiles
+from farmd.revisions.revision import RevisionRank
 
 
 @dataclass(slots=True)
@@ -69,6 +74,23 @@ class LocalConfigs:
         """The configurations and keys to offer to a running engine. `newest=False`: only the current configuration."""
         known = [self.newest] * newest + [self.current] * (self.waits or not newest)
         return {"terms": [one.engine_config.encode() for one in known], "keys": self.newest.ring.render()}
+
+
+def reloaded(configs: LocalConfigs, archive: RevisionArchive) -> dict[RevisionRank, ClusterFiles]:
+    """This server's files by the rank of its newest revision, if they are in force and that revision is not.
+
+    That is so after `farmctl reload` on all servers. A change that began with the revision would undo the reload.
+    """
+    known, here = archive.newest(), configs.newest
+    if known is None or not archive.is_installed(known.revision) or configs.store.in_force() != here.id:
+        return {}
+    path, applied = here.config.path, known.revision.files
+    with suppress(FarmError):
+        if (files := folder.read(here.config)) != applied:
+            ring = KeyRing.parse(applied.keys[FARM_KEY], path)
+            if KeyedConfig(folder.check(applied, path), ring).id != here.id:
+                return {known.revision.rank: files}
+    return {}
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:

@@ -30,7 +30,7 @@ from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
@@ -152,6 +152,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config)
+        keeper.reloaded = reloaded(configs, keeper.archive)
     daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits))
     _run(daemon, lambda: _clear_host(newest.config))
 

@@ -96,3 +96,29 @@ def test_who_was_away_has_it_before_it_serves_and_can_be_rolled_back(farm: Farm)
 
     assert ctl(farm, "node3", "rollback").returncode == 0
     farm.wait("it is gone everywhere", lambda: not any(8003 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
+
+
+def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> None:
+    def wait_for(port: int, *, is_there: bool) -> None:
+        farm.wait(
+            "it is in force", lambda: all((port in ports(farm, n)) == is_there for n in NODES), seconds=PATIENCE_S
+        )
+
+    def reload_with(port: int) -> None:
+        for node in NODES:
+            with_port(farm, node, port)
+            farm.lab.api(node).reload()
+        wait_for(port, is_there=True)
+
+    assert ctl(farm, "node1", "apply").returncode == 0  # There is a revision, also if this test runs alone.
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+    before = file_of(farm, "node1").read_text()
+    reload_with(8004)
+    file_of(farm, "node1").write_text(before)
+    assert "-port = 8004" in ctl(farm, "node1", "apply").stderr
+    wait_for(8004, is_there=False)
+
+    reload_with(8005)
+    assert ctl(farm, "node2", "diff").stdout == "nothing would change\n"
+    farm.lab.api("node2").change_configuration(keys="add")  # As `rekey` and `remove` do.
+    assert "8005" in file_of(farm, "node2").read_text()
