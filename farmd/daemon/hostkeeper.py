@@ -184,6 +184,8 @@ class HostKeeper(Part):
                 self._tell("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
         for _ in range(_TRIES):
             picture = await asyncio.to_thread(self._picture)
+            if self._filter is not None and self._filter.forget_lost({ifindex for _, ifindex, _ in picture.links}):
+                self._good = None
             if picture == self._good or not await self._mend(picture):
                 break
         await self._tell_engine(picture)
@@ -229,10 +231,15 @@ class HostKeeper(Part):
         """Set up the filter, then the VIPs, as at the start. Returns what had been wrong."""
         config, there = self._config, [name for name, ifindex, _ in picture.links if ifindex]
         facts = self._facts | {one.name: one for one in interfaces.facts(there)}
-        if self._filter is not None and facts != self._facts:
-            self._filter.follow(config, self._hash_key, tuple(facts.values()))
+        bare = []
+        if self._filter is not None:
+            filtered = {one.interface for one in self._filter.attachments}
+            bare = [name for name in there if name in self._facts and name not in filtered]
+            if bare or facts != self._facts:
+                self._filter.follow(config, self._hash_key, tuple(facts.values()))
         before, self._facts = self._facts, facts
-        changes = [f"{name} is there now" for name in there if name not in before]
+        changes = [f"{name} had lost its filter" for name in bare]
+        changes += [f"{name} is there now" for name in there if name not in before]
         changes += [f"{name} was made again" for name, one in before.items() if facts[name].ifindex != one.ifindex]
         changes += [f"{name} has another MAC address" for name, one in before.items() if facts[name].mac != one.mac]
         try:

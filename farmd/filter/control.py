@@ -45,9 +45,9 @@ class Probe:
 class Filter:
     """A loaded filter. It goes on filtering when this process ends, for as long as its lease is renewed."""
 
-    def __init__(self, pin_dir: Path, loaded: Loaded, fresh_maps: bool) -> None:
+    def __init__(self, pin_dir: Path, loaded: Loaded, fresh_maps: bool, image: str) -> None:
         self._pin_dir = pin_dir
-        self._loaded = loaded
+        self._loaded, self._image = loaded, image
         self._rules = 0
         self.generations = Generations(*(loaded.maps[f"farm_{name}"] for name in ("active", "tables", "guard")))
         self._cpus = int(lib.libbpf_num_possible_cpus())
@@ -88,13 +88,13 @@ class Filter:
             loaded = load(path, pinned, _PROGRAMS)
             for entry in pinned.values():
                 entry.close()
-        made = cls(config.pin_dir, loaded, not pinned)
+        made = cls(config.pin_dir, loaded, not pinned, image)
         waits = made.fresh_maps and in_force is not None
         waiting.forget(config.pin_dir)
         if made.fresh_maps or in_force is None or in_force == config_id(config, hash_key):
             made.configure(config, hash_key, chosen)
         if not programs:
-            made._pin(waiting.folder(config.pin_dir) if waits else config.pin_dir, image)
+            made._pin(waiting.folder(config.pin_dir) if waits else config.pin_dir)
         made._attach(config, chosen, why_fresh, waits=waits)
         return made
 
@@ -118,12 +118,23 @@ class Filter:
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
 
     def follow(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
-        """Some interfaces were made again, or have other MAC addresses: filter there as before. Raises KernelError."""
+        """Filter as before where interfaces are new, have other MACs, or have lost the filter. Raises KernelError."""
+        if not self._pin_dir.is_dir() or not any(self._pin_dir.iterdir()):
+            bpffs.prepare(self._pin_dir)
+            self._pin(self._pin_dir)
         chosen = choose(config, interfaces)
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
+
+    def forget_lost(self, present: Collection[int]) -> bool:
+        """Forget attachments that somebody has ended on the `present` interfaces. Returns whether there were any."""
+        before = self.attachments
+        self.attachments = tuple(
+            one for one in before if one.ifindex not in present or links.is_attached(self._pin_dir, one.ifindex)
+        )
+        return self.attachments != before
 
     def counters(self) -> dict[tuple[int, Reason], int]:
         """Packets by (rule index, reason), summed over CPUs; index 0 is VIP traffic without a rule. Without zeros."""
@@ -174,12 +185,12 @@ class Filter:
         self.generations.close()
         self._loaded.close()
 
-    def _pin(self, folder: Path, image: str) -> None:
+    def _pin(self, folder: Path) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
         (folder / waiting.IMAGE).unlink(missing_ok=True)
         for name, descriptor in (self._loaded.maps | self._loaded.programs).items():
             descriptor.pin(_pin_path(folder, name))
-        (folder / waiting.IMAGE).symlink_to(image)
+        (folder / waiting.IMAGE).symlink_to(self._image)
 
     def _attach(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts], why_fresh: str, *, waits: bool) -> None:
         found = []

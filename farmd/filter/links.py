@@ -47,6 +47,15 @@ def ifindex_of(pin: Path) -> int:
     return int(pin.name.removeprefix("link-"))
 
 
+def is_attached(pin_dir: Path, ifindex: int) -> bool:
+    """Whether an interface's link is still pinned, and still on it."""
+    try:
+        with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
+            return link.target()[1] == ifindex
+    except FileNotFoundError:
+        return False
+
+
 def attach(
     program: Program,
     facts: InterfaceFacts,

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import signal
 import socket
 import subprocess
@@ -58,6 +59,17 @@ def test_vips_that_vanish_come_back(calm_farm: Farm) -> None:
         calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm), seconds=10)
         assert calm_farm.first_event("node2", "host.mended", after=last)
         assert connections.tally().since(before).whole
+
+
+def test_a_filter_that_vanishes_comes_back(calm_farm: Farm) -> None:
+    """It ends with its pins, as when somebody tidies /sys/fs/bpf."""
+    pins = calm_farm.lab.plan.pins / "node2"
+    names = {pin.name for pin in pins.iterdir()}
+    last = calm_farm.last_event("node2")
+    shutil.rmtree(pins)
+    calm_farm.wait("farmd says so", lambda: bool(calm_farm.first_event("node2", "host.mended", after=last)), seconds=10)
+    assert everybody_is_served(calm_farm)
+    assert {pin.name for pin in pins.iterdir()} == names, "the next engine needs them"
 
 
 def test_settings_that_keep_a_host_quiet_are_mended(calm_farm: Farm) -> None:
