@@ -85,7 +85,8 @@ def restore(
     own = next((address for address in founding.own_addresses() if address in places), None)
     if own is None:
         old = listed([f"{name} at {address}" for address, name in places.items()])
-        raise Refused("this server", f"it has the address of none in the backup: {old}", "Give it one of these first")
+        cause = f"it has none of the addresses in the backup: {old}"
+        raise Refused("this server", cause, "Give it one of these addresses first")
     name = places[own]
     founding.write(founding.FOLDER, saved.files, name, str(own))
     config = farmfile.load(founding.FOLDER / FARM_TOML)

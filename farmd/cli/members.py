@@ -168,7 +168,7 @@ def _rekey(session: Session, others: Sequence[MemberData], **how: Any) -> None:
     # The only server left may still need the vote of the last one that left, which will hear nothing any more.
     if not others and not wait_until(lambda: session.client().configuration().data["is_settled"], _EVERYWHERE_S):
         step = "Switch the removed server off, and run `farmctl ready NODE --alone` for this one"
-        raise TimedOut("new keys", "this server still needs the vote of one that is no member any more", step)
+        raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)
     names = _present(others)
     _wait_everywhere(session, names, session.client().configuration().data["revision"]["number"])
     for number, step in enumerate(_STEPS, start=1):

@@ -202,7 +202,7 @@ def _plan(session: Session, name: str, module: str, wanted: ReadyWishes, *, yes:
         note(f"farmctl: {remark}")
     loses = plan.get("loses", "")
     if loses and yes:
-        step = f"If its data count, run this on {wanted.other}; if they do not, run it without --yes, and say so"
+        step = f"If {wanted.other} has the right data, run this there. Else run it here without --yes, and confirm"
         raise Refused(f"--with {wanted.other}", loses, step)
     if not yes:
         question = f"{loses}. Lose them" if loses else "Add this module"

@@ -32,7 +32,7 @@ def fault(pattern: str) -> str | None:
     if any(_open_bracket(part) for part in parts):
         return "a '[' has no ']' (write '\\[' for the character itself)"
     if (len(pattern) - len(pattern.rstrip("\\"))) % 2:
-        return "the backslash at its end takes nothing"
+        return "it ends with a backslash that escapes nothing"
     return None
 
 

@@ -153,7 +153,11 @@ def _profile(file: FarmFile) -> Iterator[Mistake]:
         yield Mistake(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
     if file.farm.gateway is None:
         step = 'Add gateway = "...", the router that clients\' packets come through.'
-        yield Mistake(here, 'profile "available" needs a gateway to tell a dead peer from a cut-off self', step)
+        yield Mistake(
+            here,
+            'profile "available" needs a gateway so that a node can tell whether it is cut off or its peer is dead',
+            step,
+        )
 
 
 def _virtual_mac(file: FarmFile) -> Iterator[Mistake]:

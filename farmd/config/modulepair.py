@@ -76,15 +76,15 @@ def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) 
     again = f"run `farmctl module remove {module}`, and add it again with the new settings: its files stay"
     step = f"If you have edited its module.toml, undo that edit first. Then {again}"
     if (old.directories, old.exclude, old.port) != (new.directories, new.exclude, new.port):
-        raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change while it is there", step)
+        raise Refused(f"module {module}", "directories, exclude and mirror_port cannot change once it is added", step)
     if old.image_bytes != new.image_bytes:
-        raise Refused(f"module {module}", "its image cannot come, go or change its size while it is there", step)
+        raise Refused(f"module {module}", "its image cannot be added, removed or resized afterwards", step)
     if not old.nodes or not new.nodes or old.nodes == new.nodes:  # A package may leave them to the farm.
         return
     if set(old.nodes) == set(new.nodes):
-        cause = f"{' and '.join(new.nodes)} are in another order, and their copies are numbered by it"
-        raise Refused(f"module {module}", cause, f"Write each in its place of before: {', '.join(old.nodes)}")
-    cause = "its nodes cannot change while it is there: a new one would lose what it has in these directories"
+        cause = f"{' and '.join(new.nodes)} are in another order, but the order says which copy is whose"
+        raise Refused(f"module {module}", cause, f"Write them in the old order: {', '.join(old.nodes)}")
+    cause = "its nodes cannot change once it is added: a new node would lose what it has in these directories"
     raise Refused(f"module {module}", cause, f"{step}. For a server that is lost there is `farmctl replace`")
 
 

@@ -299,8 +299,8 @@ class _UserconfigReader:
     def _action(self, element: SafeElement, usual: str, phase: CheckPhase) -> ModuleAction:
         action = self._choice(element, "action", _ACTIONS, usual, _HANDLER)
         if (phase is CheckPhase.BEFORE) != (action is ModuleAction.WAIT) and action is not ModuleAction.NONE:
-            step = "What is looked at before the application runs can only wait; what is looked at later cannot."
-            self._wrong(element, f'action="{element.attributes.get("action", usual)}" does not fit its time', step)
+            step = "A check that runs before the application starts needs action wait. A later check cannot have it."
+            self._wrong(element, f'action="{element.attributes.get("action", usual)}" does not fit this check', step)
         return action
 
     def _unique(self, checks: list[ModuleCheck]) -> Iterator[ModuleCheck]:

@@ -115,7 +115,7 @@ class DaemonBackend(ServerBackend):
     async def _go_on_alone(self, target: Member) -> Operation:
         if target.id != self._config.me.id:
             step = f"Run it on {target.name}, or add --node {target.name}"
-            raise Refused(f"{target.name} alone", "only a server that is to go on alone can say so", step)
+            raise Refused(f"{target.name} alone", "only that server itself takes this order", step)
         await self._engine.go_on_alone()
         text = f"{self.name} goes on without the voters that are lost"
         self._events.append("alone.requested", text, {"member": self.name})

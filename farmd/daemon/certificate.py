@@ -26,7 +26,7 @@ _ENDING = (
     (AUTHORITY, "the cluster's authority ends {days}; then servers refuse each other's orders", "Run `farmctl rekey`"),
     (
         founding.NAMED,
-        "the certificate that this server's console shows to whoever comes by name ends {days}",
+        "the certificate that this server's console shows to browsers that use a host name ends {days}",
         "Give it another one with `farmctl certificate`",
     ),
 )
@@ -74,7 +74,7 @@ class ServerCertificate(Part):
             raise BadRequest("the key", "it belongs to another certificate", "Give the key of the chain's first one")
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
-        return Operation(accepted=True, text="the console shows this certificate to whoever comes by name")
+        return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
 
     def _look(self) -> None:
         address = str(self._config.me.addresses[0])

@@ -82,8 +82,9 @@ class ConfigurationApi(Part):
         if self._keeper.exclusion:
             text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
             step = (
-                "If the others work together without this one: `farmctl leave` and move farm.toml away here, then the "
-                "line of `farmctl invite`. If only that one was away while the keys changed: `farmctl replace` it"
+                "If the others work together without this server, run `farmctl leave` here and move farm.toml away. "
+                "Then run here the line that `farmctl invite` prints on a member. "
+                "If only the other server was away while the keys changed, run `farmctl replace` with its name"
             )
             problems.append(ProblemData(severity="error", text=text, next_step=step))
         for name in sorted(name for name, times in self._keeper.misnamed.items() if times > 1):
@@ -287,7 +288,7 @@ class ConfigurationApi(Part):
         text = f"revision {newest.number} says the same already"
         edited = self._keeper.farm_toml.with_name(folder.EDITED)
         if edited.exists():
-            text += f"; an earlier edit, which {newest.made_by} overtook, is in {edited}"
+            text += f"; a change by {newest.made_by} replaced an earlier edit, which is kept in {edited}"
         return text
 
     # -- for the other servers ------------------------------------------------------------------------------------

@@ -48,7 +48,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         return CopySeen(role, obstacle=Obstacle(why), hangs=status.get("hangs") is True)
     obstacle = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
-        order = f"Run {promote_order(status['name'], 'first')} on the server with them"
+        order = f"Run {promote_order(status['name'], 'first')} on the server that has the right files"
         obstacle = Obstacle("it has no content until you say whose files count", order)
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["uptodate"]):
         obstacle = Obstacle(why, _way_out(status))
@@ -74,6 +74,8 @@ def _way_out(status: Mapping[str, Any]) -> str:
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
     can_go_back = status.get("can_go_back", "--accept stale" in status.get("why", ""))  # Older agents lack the key.
-    accept, loss = ("stale", "") if can_go_back else ("inconsistent", ", though its files are of two times")
+    accept, loss = (
+        ("stale", "") if can_go_back else ("inconsistent", ", though the files here are a mixture of old and new")
+    )
     last = f"Only if that is lost for good, run {promote_order(status['name'], accept)}{loss}"
     return f"Start the other server: this copy waits for it. {last}"

@@ -84,7 +84,7 @@ class DrillDesk(Part):
             ways.append(await self._timed(source, path))
         pauses_ms = [way["pause_ms"] for way in ways]
         waited, asked = listed([f"{pause} ms" for pause in pauses_ms]), ways[0]["asked"]
-        seen = f"clients waited {waited} for an answer at {asked}" if asked else f"it was well nowhere for {waited}"
+        seen = f"clients waited {waited} for an answer at {asked}" if asked else f"no node served it for {waited}"
         text = f"{module} went from {first} to {second} and back in a drill: {seen}"
         self._end(module, pauses_ms, text)
 

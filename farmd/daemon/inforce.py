@@ -116,7 +116,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
-        cause = f"without {' and '.join(gone)} no majority of those who vote now is left to agree to that"
+        cause = f"without {' and '.join(gone)} too few voters are left: a majority of them must agree to the change"
         step = "Take one server after the other out with `farmctl remove`; add --alone if they are gone for good"
         raise Refused("this change", cause, step)
 

@@ -168,7 +168,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
     try:
         folder.finish(path, archive)
     except FarmError as error:
-        log("farmd", "configuration.late", f"this server begins with the files of before: {error}")
+        log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
     newest = None
     try:
         newest = KeyedConfig.load(path)
@@ -191,7 +191,7 @@ def _check_edit(used: ClusterFiles | None, newest: KeyedConfig) -> None:
             return
         before = farmfile.parse(used.farm_toml, config.path)
         if fingerprint(before) != fingerprint(config):
-            cause = "somebody has edited it and not applied it, and by it this server would be out of its farm"
+            cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
             raise Refused(str(config.path), cause, "Apply it with `farmctl apply` or `farmctl reload`")
         # A stored text has passed these checks at an earlier reload.
         if ConfigStore(config.state_dir).find(newest.id, config) is None:
@@ -301,7 +301,7 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
     if now != config:
         filter_.follow(now, configs.current.ring.hash_key, facts)
     if trouble := sidedoors.close(config):
-        text = f"by other networks than that of {', '.join(config.interfaces)} clients reach VIPs without the filter"
+        text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
     with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
         setup.apply(now, facts)

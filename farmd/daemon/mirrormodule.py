@@ -194,7 +194,7 @@ class MirrorModule:
             step = f"It stays here. Start {self._peer.name}, and wait until both copies are in sync"
             raise Refused(name, f"{self._peer.name} does not answer", step)
         if not copy.in_sync:
-            raise Refused(name, f"{self._peer.name} has not everything yet", "Wait until both copies are in sync")
+            raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
         if self._seen.peer_drained:
             step = f"Run `farmctl ready {self._peer.name}` first"
             raise Refused(name, f"{self._peer.name} is drained, so it would come back at once", step)

@@ -30,7 +30,7 @@ def module_problems(modules: Sequence[ModuleData]) -> Iterator[ProblemData]:
     """What is wrong with applications on this node, in words."""
     for module in modules:
         if module.get("paused"):
-            text = f"module {module['name']} has its checks paused, so nobody mends it"
+            text = f"module {module['name']} has its checks paused, so farmd does not restart it if it fails"
             yield _problem(module, "warning", text, f"Run `farmctl module resume {module['name']}`", "resume")
         yield from _of_module(module)
 

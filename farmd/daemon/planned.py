@@ -113,7 +113,7 @@ class PlannedOrders(Part):
         if len(self._orders) >= _MOST:
             raise BadRequest("your order", f"{_MOST} are planned already", "Forget one of them")
         if not all(map(_is_call, calls)):
-            raise BadRequest("calls", "one is no request", "Give method, path and body of each")
+            raise BadRequest("calls", "one of them is not an API request", "Give method, path and body of each")
         caller, now = request.state.caller, datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
         order = PlannedOrder(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)

@@ -122,7 +122,8 @@ class Registers(Part):
             finally:
                 await voters.close()
         except (FarmError, OSError) as error:
-            self._say("copy", f"a change of the voters waits, or a new disk: registers cannot be copied: {error}")
+            text = "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk"
+            self._say("copy", f"{text}: {error}")
             return False
         self._say("copy", "")
         return True

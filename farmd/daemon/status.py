@@ -250,7 +250,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     is_in = report.view is not None and report.started and config.me.id in report.view.members
     if serving and not is_in:
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
-        step = f"Wait: {listed(serving)} let it in within {longest_s} s, the sooner the less often it has failed lately"
+        step = f"Wait: {listed(serving)} let it in within {longest_s} s. Each recent failure makes the wait longer"
         return step, ""
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     me = config.me.name
@@ -260,7 +260,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
         text = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
         if away or not report.founded:
             return text, ""
-        alone = f"If it hears all, it waits for one that is no member any more: `farmctl ready {me} --alone`"
+        alone = f"If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
         return f"{text}. {alone}", "alone"
     alone = f"Only if they are off for good, run `farmctl ready {me} --alone`: if they run, clients are served twice"
     return f"Start {listed(away)}, or mend the network. {alone}", "alone"
@@ -288,7 +288,7 @@ def _member_problems(config: FarmConfig, member: MemberData, *, is_needed: bool)
     if member["state"] == MemberState.UNHEARD:
         yield ProblemData(
             severity="warning",
-            text=f"{config.me.name} does not hear {member['name']}, which other nodes hear: it serves",
+            text=f"{config.me.name} does not hear {member['name']}, but other nodes do, so {member['name']} serves",
             next_step=f"Find out what blocks UDP port {config.port} from there to here",
         )
     if member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not any(

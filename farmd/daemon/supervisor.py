@@ -241,7 +241,7 @@ class EngineSupervisor:
         except (FarmError, KeyError, TypeError, ValueError) as error:
             reason = f"it does not speak our version ({error})"
         self._maps_are_new = False  # The next engine opens the present maps.
-        self._tell("engine.replaced", f"{reason}: it leaves the farm, a new one joins")
+        self._tell("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
         with suppress(FarmError):
             await link.ask("request", kind="leave")
         if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S):

@@ -285,7 +285,7 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
         except (CheckFailed, TimeoutError):
             continue
         return f'http = "{scheme}://{place.removesuffix(usual)}/"'
-    notes.append(f"port {number} has no page at / that could be checked: connections are")
+    notes.append(f"port {number} has no page at / to check, so farmd only checks that it accepts connections")
     return f'tcp = "{place}"'
 
 

@@ -205,7 +205,7 @@ class ModuleKeeper:
         if cause and verb != "start":
             if self.is_paused:
                 step = f"Run `farmctl module resume {name}`"
-                raise Refused(f"module {name}", "its checks are paused, so nothing follows", step)
+                raise Refused(f"module {name}", "its checks are paused, so farmd does not act on them", step)
             cause = self.scripts.complaint or cause
             action = {"stop": ModuleAction.STOP, "forcestop": ModuleAction.STOP}.get(verb) or ModuleAction(verb)
             self._execute(machine.fail(action, cause, time.monotonic()))

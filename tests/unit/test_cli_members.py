@@ -232,7 +232,7 @@ def test_a_new_server_of_any_name_becomes_the_old_one_whose_address_it_has(
     monkeypatch.setattr(founding, "FOLDER", folder)
     monkeypatch.setattr(backup, "start_units", lambda: None)
     monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1")])
-    with pytest.raises(Refused, match=r"none in the backup: old1 at 192\.0\.2\.11 and old2 at 192\.0\.2\.12"):
+    with pytest.raises(Refused, match=r"addresses in the backup: old1 at 192\.0\.2\.11 and old2 at 192\.0\.2\.12"):
         backup.restore(Session(tmp_path), tmp_path / "saved")
 
     monkeypatch.setattr(founding, "own_addresses", lambda: [ip_address("127.0.0.1"), ip_address("192.0.2.12")])

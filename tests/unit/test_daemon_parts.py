@@ -140,7 +140,7 @@ def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(tmp_path: P
     newest, told = main._load(arguments)
 
     assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
-    assert "without node2 and node3 no majority" in told
+    assert "without node2 and node3 too few voters" in told
     path.write_text(edited)
     ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
     assert len(main._load(arguments)[0].config.members) == 1, "it was reloaded, and farmd ended then"

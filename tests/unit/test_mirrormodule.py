@@ -239,7 +239,7 @@ def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
     mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
 
-    for answer in (Refused("module heavy", "node2 has not everything yet", ""), PeerError("node2", "timed out", "")):
+    for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
         nodes.call.side_effect = answer
         asyncio.run(module._ask_for_it())
     mirrors.direct.assert_not_called()  # farmd is there, or may be busy with it.

@@ -40,5 +40,5 @@ def read_key_file(path: Path) -> KeyRing:
             path.chmod(0o600)
         except OSError as error:
             raise ConfigError.of_file(path, cause, f"Run `chmod 600 {path}`") from error
-        log("farmd", "keys.closed", f"{path}: {cause}. It is 0600 now. If they may have, run `farmctl rekey`")
+        log("farmd", "keys.closed", f"{path}: {cause}. It is 0600 now. If others may have read it, run `farmctl rekey`")
     return KeyRing.parse(raw.decode("ascii", "replace"), path)

@@ -164,7 +164,7 @@ class Receiver:
         if dropped.reason in _STRANGE:
             self._stranger, self._rubbish_ns = source[0], boot_ns()
         if dropped.reason is DropReason.OVERTAKEN:
-            cause = "this server was restored from a snapshot, with its memory: its peers know what it will say"
+            cause = "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old"
             raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
             text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"

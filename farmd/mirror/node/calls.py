@@ -94,7 +94,7 @@ class AgentCalls:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
             self._agent.peer.say({KIND: "takes-over"})
-            self._agent.peer.drop("the farm has lost its server")
+            self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
         if verb in _QUESTIONS:
             self._agent.peer.say({KIND: _QUESTIONS[verb]})

@@ -21,8 +21,9 @@ def why_no_resync(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         return (
-            f"the disk of this copy failed, so {peer}'s is left as it is. If this one is whole all the same, order "
-            f"resync here. Else save the newer files that can be read here, stop this node, and promote {peer} with "
+            f"the disk of this copy failed, so {peer}'s is left as it is. If the files here are intact, run "
+            "`farmctl mirror resync NAME` here. "
+            f"Else save the newer files that can be read here, stop this node, and promote {peer} with "
             f"--accept {'stale' if theirs is None or theirs.consistent else 'inconsistent'}"
         )
     if theirs is not None and theirs.full and theirs.consistent:
