@@ -107,17 +107,17 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 	AUTO_FREE char *data = bulk_room(size ? size : 1);
 	ssize_t got = data ? read_fully(fd, data, size, offset) : -1;
 	// If the disk cannot read the range either, only the peer has these contents. Do not drop the peer then: it
-	// must stay in sync, so that it can take over.
-	bool is_known = got >= 0 || (data && event_after_io(fs, -errno) == -EIO);
+	// must stay in sync, so that it can take over. An XFS that has shut down does not even tell a size.
+	bool has_failed = got < 0 && data && event_after_io(fs, -errno) == -EIO;
 	struct stat st;
 	struct change change = {.frame = {.op = WIRE_TRUNCATE}, .inode = inode};
 
 	if (got > 0)
 		send_data(fs, inode, offset, data, (size_t)got, NULL);
-	if (is_known && !fstat(fd, &st)) {
+	if ((got >= 0 || has_failed) && !fstat(fd, &st)) {
 		change.frame.length = (uint64_t)st.st_size;
 		stream_change(fs, &change);
-	} else {
+	} else if (!has_failed) {
 		HOLD_LOCK(&fs->stream_lock);
 		peer_lost(fs, EIO, "a failed write could not be taken back at the peer");
 	}
