@@ -271,6 +271,17 @@ static int part_fits(const struct target *target, const struct slot *slot, uint6
 	       offset - slot->offset <= slot->length - length;
 }
 
+// A file's last block is written only in part, so the kernel reads it first. If that block is bad, every write to it
+// fails. So the file's end is cut off then, and written anew.
+static int write_part(const struct file_job *job, uint64_t offset, const void *data, size_t length)
+{
+	if (!apply_data(job->fd, offset, data, length))
+		return 0;
+	if (errno != EIO || offset + length != job->meta.size || ftruncate(job->fd, (off_t)offset))
+		return -1;
+	return apply_data(job->fd, offset, data, length);
+}
+
 int contents_blocks(struct target *target, struct slot *slot, struct reader *body)
 {
 	uint64_t offset = take_u64(body);
@@ -278,7 +289,7 @@ int contents_blocks(struct target *target, struct slot *slot, struct reader *bod
 
 	if (body->bad || !part_fits(target, slot, offset, length))
 		return bad_part(target);
-	if (target_changes(target) || apply_data(slot->job->fd, offset, body->at, length))
+	if (target_changes(target) || write_part(slot->job, offset, body->at, length))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	// Starts the write to the disk now, so that less is left for the sync at the end.
 	if (!slot->job->is_new && slot->job->meta.size > SMALL_FILE)

@@ -255,7 +255,11 @@ class SecondarySide:
                 order = {"root": self._root} | self._common_arguments(message["token"])
                 await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
 
-        await self._answer_after(message["token"], sock, begin)
+        answer = await self._answer_after(message["token"], sock, begin)
+        if os.strerror(errno.EIO) in answer.get("error", ""):
+            # The same resync would fail again, for ever. A comparison of everything writes bad blocks anew.
+            with suppress(OSError):  # the mark may be on the failed disk
+                self._journal.distrust()
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
         """Have the child do what `begin` orders. When that has ended, tell the primary how, and why if it failed."""
