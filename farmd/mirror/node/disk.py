@@ -16,6 +16,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.kernelmounts import mounted_in
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
@@ -74,6 +75,24 @@ def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
             step = f"See `dmesg`; if the disk is sound, `mount -o remount,rw {place}`. Or promote the other node"
             raise Refused(each.path, cause, step) from error
+
+
+def why_unreachable(config: MirrorConfig, folder: Path) -> str:
+    """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
+    stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
+    mounted = mounted_in(folder)
+    for each in config.directories:
+        place = backing(folder, each)
+        if place not in mounted:
+            return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
+        try:
+            place.stat()
+        except OSError as error:
+            return (
+                f"the file system of {each.path} has shut down ({error.strerror}); `dmesg` says why. Run {stop} here, "
+                f"unmount the directory and then its file system, check that and mount it again, then run {start}"
+            )
+    return ""
 
 
 async def watch_room(

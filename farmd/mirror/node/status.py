@@ -13,7 +13,7 @@ from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.disk import is_image_full
+from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PHASES, PassProgress
@@ -47,7 +47,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "in_sync": in_sync,
         "why": agent.peer.barred or status.why + _snapshot(agent, status.phase),
         "barred": bool(agent.peer.barred),
-        "trouble": agent.trouble or agent.peer.trouble,
+        "trouble": why_unreachable(config, agent.folder) or agent.trouble or agent.peer.trouble,
         "generation": str(status.record.generation),
         "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
