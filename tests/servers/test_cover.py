@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A plain mirror under Debian's PostgreSQL, which starts by itself at boot: it finds the cover, not the copy."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.model.nodes import Power
+from tests.servers.conftest import MakeServers
+from tests.servers.database import PACKAGES, PAIR, must
+
+pytestmark = pytest.mark.lab
+
+DATA = "/var/lib/postgresql/15/main"
+UNIT = "postgresql@15-main"
+FOUND = "/run/found-by-postgresql"
+# A mirror's agent covers the directory, too. So farmd starts after PostgreSQL here: only farm-cover.service can help.
+WATCH = f"""
+mkdir -p /etc/systemd/system/{UNIT}.service.d; cd /etc/systemd/system/{UNIT}.service.d
+printf '[Unit]\\nBefore=farmd.service\\n' >watch.conf
+printf '[Service]\\nExecStartPre=sh -c "findmnt -no SOURCE -T {DATA} >{FOUND}"\\n' >>watch.conf
+sync
+"""
+LISTING = """
+cd /var/lib/farmd/mirrors/db/copy
+find . -printf '%p %s %T@ %C@\\n' | sort; find . -type f -exec sha256sum {} + | sort
+"""
+
+
+def psql(lab: Lab, node: str, text: str) -> str:
+    return must(lab, node, "runuser", "-u", "postgres", "--", "psql", "-Atc", text)
+
+
+def wait_for(lab: Lab, node: str, *command: str) -> None:
+    Farm(lab).wait(f"{command} succeeds on {node}", lambda: lab.server(node).run(command).returncode == 0, seconds=120)
+
+
+def mirror_the_data(lab: Lab, package: Path) -> None:
+    """Node 1 is primary afterwards, and PostgreSQL runs nowhere."""
+    create = f"farmctl mirror create db --directory {DATA} --no-tls".split()
+    first, second = "10.77.0.11:7800", "10.77.0.12:7800"
+    for node in PAIR:
+        lab.server(node).install(package)
+        must(lab, node, "systemctl", "stop", UNIT)
+    found = re.search(r"--id \w+", must(lab, "node1", *create, "--node", "1", "--listen", first, "--peer", second))
+    assert found is not None
+    must(lab, "node2", *create, "--node", "2", "--listen", second, "--peer", first, *found[0].split())
+    for node in PAIR:
+        must(lab, node, "farmctl", "mirror", "start", "db")
+    must(lab, "node1", "farmctl", "mirror", "promote", "db", "--accept", "first")
+    wait_for(lab, "node1", "farmctl", "mirror", "status", "--check")
+
+
+def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServers, package: Path) -> None:
+    lab = make_servers(len(PAIR), clients=1, packages=PACKAGES)
+    mirror_the_data(lab, package)
+    must(lab, "node1", "systemctl", "start", UNIT)
+    psql(lab, "node1", "CREATE TABLE t AS SELECT generate_series(1, 3000) AS n")
+    must(lab, "node1", "systemctl", "stop", UNIT)
+    must(lab, "node1", "farmctl", "mirror", "demote", "db")  # So no resync can undo what happens to the copy.
+    before = must(lab, "node2", "sh", "-ec", LISTING)
+    assert "pg_control" in before
+    assert must(lab, "node2", "systemctl", "is-enabled", "postgresql") == "enabled\n"
+    must(lab, "node2", "sh", "-ec", WATCH)
+
+    lab.power("node2", Power.REBOOT)
+
+    wait_for(lab, "node2", "test", "-s", FOUND)
+    assert must(lab, "node2", "cat", FOUND) == f"farmd-cover[{DATA}]\n"
+    wait_for(lab, "node2", "systemctl", "is-failed", UNIT)
+    wait_for(lab, "node2", "test", "-e", "/var/lib/farmd/mirrors/db/copy/PG_VERSION")
+    assert must(lab, "node2", "sh", "-ec", LISTING) == before
+
+    must(lab, "node2", "farmctl", "mirror", "promote", "db")
+    must(lab, "node2", "systemctl", "start", UNIT)
+    assert psql(lab, "node2", "SELECT count(DISTINCT n) FROM t") == "3000\n"
