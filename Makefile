@@ -45,7 +45,10 @@ kernels: setup
 	@$(BIN)/python -m tests.kernels.run
 
 mirror: export FARMD_CHECKSUM_LONG = 1
+# One seed for all three runs: with a new seed, a test that has found a defect would pass when it is run again.
+mirror: export FARMD_MIRROR_SEED := $(or $(FARMD_MIRROR_SEED),$(shell shuf -i 1000-4294967295 -n 1))
 mirror: setup
+	@echo "To repeat this run: FARMD_MIRROR_SEED=$$FARMD_MIRROR_SEED make mirror"
 	@PYTHON="$(PYTHON)" .ci/setup databases
 	@$(call pytest,,$(MIRROR))
 

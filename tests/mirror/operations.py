@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import mmap
 import os
@@ -80,11 +81,9 @@ class Planner:
         pick = self._random.choice
         kind = pick(sorted(_ARGUMENTS))
         user = USERS[0] if self._random.random() < 0.75 else pick(USERS)
-        # The kernel checks a copy's ends in an order that depends on how large files may be.
-        wild = self._wild and kind != "copy"
-        return kind, tuple(self._argument(name, wild) for name in _ARGUMENTS[kind]), user
+        return kind, tuple(self._argument(name) for name in _ARGUMENTS[kind]), user
 
-    def _argument(self, name: str, wild: bool) -> Any:
+    def _argument(self, name: str) -> Any:
         drawn: dict[str, Callable[[], Any]] = {
             "path": lambda: self._path(),
             "fd": lambda: self._random.randrange(6),
@@ -103,7 +102,7 @@ class Planner:
             "acl": lambda: self._random.choice([b"system.posix_acl_access", b"system.posix_acl_default"]),
             "time": lambda: self._random.randrange(10**9, 2 * 10**18),
         }
-        if wild and name in WILD and self._random.random() < 0.3:
+        if self._wild and name in WILD and self._random.random() < 0.3:
             return self._random.choice(WILD[name])
         return drawn[name]()
 
@@ -234,7 +233,13 @@ class Actor:
         return _checked(_libc.fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(size)))
 
     def _copy(self, source: int, target: int, start: int, offset: int, size: int) -> int:
-        return os.copy_file_range(self._fds[source], self._fds[target], size, start, offset)
+        try:
+            return os.copy_file_range(self._fds[source], self._fds[target], size, start, offset)
+        except OSError as error:
+            # The kernel refuses a negative start without asking the mirror. On ext4 it checks the target's end first.
+            if start < 0 and error.errno == errno.EFBIG:
+                error.errno = errno.EINVAL
+            raise
 
     def _map(self, slot: int, offset: int, data: bytes) -> int:
         fd = self._fds[slot]

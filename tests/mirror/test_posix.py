@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import mmap
 import os
 import resource
@@ -16,13 +17,15 @@ import pytest
 
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
-from tests.mirror.operations import Actor, Planner, compare_with_plain, name_fd, prepare
+from tests.mirror.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
 from tests.mirror.pair import DEADLINE_S, EngineError, Pair
 from tests.mirror.trees import differences
 
 pytestmark = pytest.mark.root
 
 OPERATIONS = 1500
+DRAWN = [int(seed) for seed in os.environ.get("FARMD_MIRROR_SEED", "").split()]
+"""`make mirror` draws this seed anew for each run, and prints it."""
 
 
 @pytest.fixture(name="pair")
@@ -40,12 +43,33 @@ def test_random_operations_go_as_on_a_plain_directory(seed: int, ack: str) -> No
         compare_with_plain(pair, seed, OPERATIONS)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("MIRROR_SEEDS", "3"))))
+@pytest.mark.parametrize("seed", [*range(int(os.environ.get("MIRROR_SEEDS", "3"))), *DRAWN])
 def test_arguments_that_no_file_can_have_are_refused_as_by_a_plain_directory(seed: int, tmp_path: Path) -> None:
     """And by this side alone: the peer never hears of them."""
     with disk(tmp_path, 256) as folder, Pair(folder) as pair:
         pair.join()
         compare_with_plain(pair, seed, OPERATIONS, wild=True)
+        assert [event for event in pair.primary.events if event["event"] == "lost"] == []
+
+
+def test_a_copy_with_any_ends_goes_as_on_a_plain_directory(tmp_path: Path) -> None:
+    """Random operations seldom have two files open that allow a copy. So here every wild argument meets every other."""
+    with disk(tmp_path, 256) as folder, Pair(folder) as pair:
+        pair.join()
+        (plain := pair.base / "plain").mkdir()
+        expected, found = actors = Actor(plain), Actor(pair.mount)
+        for actor, slot in itertools.product(actors, (0, 1)):
+            actor.act(("open", (slot, b"%d" % slot, os.O_RDWR | os.O_CREAT, 0o644, 0), (0, 0)))
+            assert actor.act(("write", (slot, 0, b"%d" % slot * 5000), (0, 0))) == 5000
+        for ends in itertools.product((0, 1), *[[0, 100, 9999, *BEYOND]] * 3):
+            plan = ("copy", (0, *ends), (0, 0))
+            assert found.act(plan) == expected.act(plan), plan
+        expected.close()
+        found.close()
+        pair.settle()
+
+        assert differences(plain, pair.mount, times=False) == []
+        assert differences(pair.backing, pair.copy) == []
         assert [event for event in pair.primary.events if event["event"] == "lost"] == []
 
 
