@@ -11,13 +11,13 @@ import random
 import pytest
 
 from tests.mirror.campaign import Part, parts
-from tests.mirror.killing import Tally
+from tests.mirror.killing import KINDS, Tally
 from tests.mirror.servers import DATABASES
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 
 KILLS = int(os.environ.get("FARMD_MIRROR_KILLS", "2"))
-"""Under each database."""
+"""Under each database. SQLite, which recovers fastest, meets every kind of kill at least once."""
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 
 
@@ -31,7 +31,9 @@ def run(database: str, kills: int, control: bool = False) -> Tally:
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_no_acknowledged_commit_is_lost(database: str) -> None:
-    tally = run(database, KILLS)
+    least = len(KINDS) if database == "sqlite" else 0
+    tally = run(database, max(KILLS, least))
+    assert len(tally.kills) >= least, f"seed {SEED}: not every kind was met: {tally.kills}"
     assert tally.acknowledged > 0
     assert (tally.lost, tally.gaps) == (0, 0), f"seed {SEED}: {tally}"
 
