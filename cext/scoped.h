@@ -3,10 +3,12 @@
 //
 //   HOLD_LOCK(&fs->stream_lock);	holds the mutex from here on
 //   HOLD_WRITE_LOCK(&fs->changes_lock);	holds the read-write lock, alone
+//   HOLD_READ_LOCK(stripe);		holds it together with other readers
 //   AUTO_CLOSE int fd = ...;		closes it unless it is negative; errno stays
 //   AUTO_FREE char *copy = ...;	frees it
 //
-// Where a lock ends before its block, and there is only one way to that point, it is given back by hand.
+// A lock that ends before its function gets a block of its own. Code unlocks by hand only to wait or work without a
+// lock that it takes again, and where one function takes a lock and another one gives it back.
 #ifndef FARM_SCOPED_H
 #define FARM_SCOPED_H
 
@@ -32,7 +34,13 @@ static inline pthread_rwlock_t *scoped_write_lock(pthread_rwlock_t *lock)
 	return lock;
 }
 
-static inline void scoped_write_unlock(pthread_rwlock_t **lock)
+static inline pthread_rwlock_t *scoped_read_lock(pthread_rwlock_t *lock)
+{
+	pthread_rwlock_rdlock(lock);
+	return lock;
+}
+
+static inline void scoped_rw_unlock(pthread_rwlock_t **lock)
 {
 	pthread_rwlock_unlock(*lock);
 }
@@ -57,8 +65,11 @@ static inline void scoped_free(void *pointer)
 	pthread_mutex_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_unlock), unused)) =                \
 	    scoped_lock(mutex)
 #define HOLD_WRITE_LOCK(lock)                                                                                          \
-	pthread_rwlock_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_write_unlock), unused)) =         \
+	pthread_rwlock_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_rw_unlock), unused)) =            \
 	    scoped_write_lock(lock)
+#define HOLD_READ_LOCK(lock)                                                                                           \
+	pthread_rwlock_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_rw_unlock), unused)) =            \
+	    scoped_read_lock(lock)
 #define AUTO_CLOSE __attribute__((cleanup(scoped_close)))
 #define AUTO_FREE  __attribute__((cleanup(scoped_free)))
 

@@ -351,10 +351,11 @@ void channel_close(struct channel *channel)
 {
 	if (!channel->run)
 		return;
-	pthread_mutex_lock(&channel->lock);
-	channel->closing = 1;
-	pthread_cond_signal(&channel->closed);
-	pthread_mutex_unlock(&channel->lock);
+	{
+		HOLD_LOCK(&channel->lock);
+		channel->closing = 1;
+		pthread_cond_signal(&channel->closed);
+	}
 	if (channel->pinging)
 		pthread_join(channel->pinger, NULL);
 	if (run_failed(channel->run))

@@ -140,10 +140,11 @@ void pool_stop(struct pool *pool)
 {
 	if (!pool->work)
 		return;
-	pthread_mutex_lock(&pool->lock);
-	pool->closed = 1;
-	pthread_cond_broadcast(&pool->filled);
-	pthread_mutex_unlock(&pool->lock);
+	{
+		HOLD_LOCK(&pool->lock);
+		pool->closed = 1;
+		pthread_cond_broadcast(&pool->filled);
+	}
 	for (unsigned int i = 0; i < pool->started; i++) {
 		pthread_join(pool->seats[i].thread, NULL);
 		scratch_free(&pool->seats[i].scratch);

@@ -71,15 +71,17 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 	int length = snprintf(path, sizeof(path), "%s%s%s", folder, *folder && *name ? "/" : "", name);
 	uint32_t head[3] = {(uint32_t)length, finding, (uint32_t)code};
 	struct iovec parts[2] = {{head, sizeof(head)}, {path, (size_t)length}};
+	ssize_t wrote;
 
 	COUNT(run, files_differing, finding != CHECKSUM_UNREADABLE && finding != CHECKSUM_CHANGING);
 	COUNT(run, files_changing, finding == CHECKSUM_CHANGING);
 	COUNT(run, errors, finding == CHECKSUM_UNREADABLE);
 	if (run->options->report_fd < 0)
 		return;
-	pthread_mutex_lock(&run->lock);
-	ssize_t wrote = writev(run->options->report_fd, parts, 2);
-	pthread_mutex_unlock(&run->lock);
+	{
+		HOLD_LOCK(&run->lock);
+		wrote = writev(run->options->report_fd, parts, 2);
+	}
 	if (wrote != (ssize_t)(sizeof(head) + (size_t)length))
 		run_fail(run, wrote < 0 ? errno : ENOSPC, "the report cannot be written");
 }

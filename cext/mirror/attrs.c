@@ -158,16 +158,17 @@ static int set_attributes(struct worker *worker, struct inode *inode, struct op 
 	setting.fd = inode_get(worker->fs, inode);
 	if (setting.fd < 0)
 		return setting.fd;
-	pthread_rwlock_wrlock(inode_stripe(worker->fs, inode));
-	error = set_all(&setting);
-	for (int i = 0; i < setting.count; i++) {
-		struct change change = {.frame = setting.frames[i], .inode = inode, .wait = WAIT_IF_BEHIND};
+	{
+		HOLD_WRITE_LOCK(inode_stripe(worker->fs, inode));
+		error = set_all(&setting);
+		for (int i = 0; i < setting.count; i++) {
+			struct change change = {.frame = setting.frames[i], .inode = inode, .wait = WAIT_IF_BEHIND};
 
-		// The peer also gets what was changed before a later step failed.
-		change.op = i == setting.count - 1 ? op : NULL;
-		stream_change(worker->fs, &change);
+			// The peer also gets what was changed before a later step failed.
+			change.op = i == setting.count - 1 ? op : NULL;
+			stream_change(worker->fs, &change);
+		}
 	}
-	pthread_rwlock_unlock(inode_stripe(worker->fs, inode));
 	if (!error)
 		error = inode_stat(setting.fd, &setting.st);
 	if (!error) {

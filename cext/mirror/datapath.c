@@ -234,9 +234,10 @@ int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms)
 
 void mirror_detach(struct mirror *fs)
 {
-	pthread_mutex_lock(&fs->stream_lock);
-	peer_lost(fs, 0, "detached");
-	pthread_mutex_unlock(&fs->stream_lock);
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		peer_lost(fs, 0, "detached");
+	}
 	end_threads(fs);
 }
 
@@ -333,10 +334,11 @@ int mirror_stop(struct mirror *fs, int force)
 void mirror_free(struct mirror *fs)
 {
 	atomic_store(&fs->stopping, true);
-	pthread_mutex_lock(&fs->events.lock);
-	fs->events.closed = true;
-	pthread_cond_broadcast(&fs->events.wake);
-	pthread_mutex_unlock(&fs->events.lock);
+	{
+		HOLD_LOCK(&fs->events.lock);
+		fs->events.closed = true;
+		pthread_cond_broadcast(&fs->events.wake);
+	}
 	device_leave(fs);
 	if (fs->clock)
 		pthread_join(fs->clock, NULL);

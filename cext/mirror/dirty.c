@@ -164,20 +164,22 @@ void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool dee
 	}
 	event.handle = dir->handle;
 	snprintf(event.text, sizeof(event.text), "%s", name);
-	pthread_mutex_lock(&fs->stream_lock);
-	// While paired, the event of the directory already covers the names of files in it.
-	if (deep || fs->state != MIRROR_PAIRED)
-		number = event_put(fs, &event);
-	pthread_mutex_unlock(&fs->stream_lock);
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		// While paired, the event of the directory already covers the names of files in it.
+		if (deep || fs->state != MIRROR_PAIRED)
+			number = event_put(fs, &event);
+	}
 	if (deep)
 		event_wait(&fs->events, number);
 }
 
 void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode)
 {
-	pthread_mutex_lock(&fs->stream_lock);
-	inode->measured = inode->large = true;
-	pthread_mutex_unlock(&fs->stream_lock);
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		inode->measured = inode->large = true;
+	}
 	dirty_report(fs, MIRROR_EVENT_WHOLE, inode, 0, 0);
 	dirty_name(fs, dir, name, false);
 }

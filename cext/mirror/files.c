@@ -165,9 +165,10 @@ void do_write(struct worker *worker)
 		return;
 	if (in->write_flags & FUSE_WRITE_KILL_SUIDGID)
 		drop_privileges(worker, inode);
-	pthread_rwlock_rdlock(inode_stripe(fs, inode));
-	done = write_both(fs, inode, fd, in, op, &error);
-	pthread_rwlock_unlock(inode_stripe(fs, inode));
+	{
+		HOLD_READ_LOCK(inode_stripe(fs, inode));
+		done = write_both(fs, inode, fd, in, op, &error);
+	}
 	inode_put(inode, fd);
 	times_mark(fs, inode);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)done};

@@ -95,15 +95,16 @@ static void send_removal(struct mirror *fs, struct inode *parent, const char *na
 	struct inode *victim;
 	bool excluded = excluded_name(fs, parent, name);
 
-	pthread_mutex_lock(&fs->stream_lock);
-	victim = tree_find(fs, parent, name);
-	if (victim)
-		bind_survivor(fs, victim);
-	if (!excluded)
-		stream_change_locked(fs, &change);
-	if (victim)
-		tree_unname(fs, victim);
-	pthread_mutex_unlock(&fs->stream_lock);
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		victim = tree_find(fs, parent, name);
+		if (victim)
+			bind_survivor(fs, victim);
+		if (!excluded)
+			stream_change_locked(fs, &change);
+		if (victim)
+			tree_unname(fs, victim);
+	}
 	times_mark(fs, parent);
 }
 
@@ -167,20 +168,21 @@ static void send_move(struct mirror *fs, const struct move *move, struct op *op)
 	struct inode *moved, *target;
 	bool excluded = excluded_name(fs, move->from, move->name);
 
-	pthread_mutex_lock(&fs->stream_lock);
-	moved = tree_find(fs, move->from, move->name);
-	target = tree_find(fs, move->to, move->new_name);
-	if (target)
-		bind_survivor(fs, target);
-	if (!excluded)
-		stream_change_locked(fs, &change);
-	if (target && target != moved)
-		tree_unname(fs, target);
-	if (moved)
-		tree_name(fs, moved, move->to, move->new_name);
-	if (target && move->flags & RENAME_EXCHANGE)
-		tree_name(fs, target, move->from, move->name);
-	pthread_mutex_unlock(&fs->stream_lock);
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		moved = tree_find(fs, move->from, move->name);
+		target = tree_find(fs, move->to, move->new_name);
+		if (target)
+			bind_survivor(fs, target);
+		if (!excluded)
+			stream_change_locked(fs, &change);
+		if (target && target != moved)
+			tree_unname(fs, target);
+		if (moved)
+			tree_name(fs, moved, move->to, move->new_name);
+		if (target && move->flags & RENAME_EXCHANGE)
+			tree_name(fs, target, move->from, move->name);
+	}
 	times_mark(fs, move->from);
 	times_mark(fs, move->to);
 }

@@ -14,6 +14,8 @@
 #define WRITTEN_PIECE  (1u << 16) // bytes
 #define WRITTEN_PIECES (1u << 24) // beyond 1 TiB the numbers begin again
 
+// A bit for each piece. note_written() sets it after the write, and pairs with receiver_written(), which clears it
+// before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next round.
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
 static _Atomic uint64_t paused_until_ns;		     // 0: the stream is not paused
@@ -43,8 +45,7 @@ void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
 	if (ms) { // Waits for the change that is under way.
-		pthread_mutex_lock(&applying);
-		pthread_mutex_unlock(&applying);
+		HOLD_LOCK(&applying);
 	}
 }
 

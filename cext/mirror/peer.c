@@ -171,21 +171,22 @@ static int read_acks(struct mirror *fs)
 
 	if (got == -EAGAIN)
 		return 0;
-	pthread_mutex_lock(&fs->stream_lock);
-	if (got <= 0)
-		peer_lost(fs, got ? (int)-got : ECONNRESET, "the peer closed the connection");
-	for (fs->ack_have += got > 0 ? (size_t)got : 0; fs->ack_have - at >= sizeof(struct ack);
-	     at += sizeof(struct ack)) {
-		struct ack ack;
+	{
+		HOLD_LOCK(&fs->stream_lock);
+		if (got <= 0)
+			peer_lost(fs, got ? (int)-got : ECONNRESET, "the peer closed the connection");
+		for (fs->ack_have += got > 0 ? (size_t)got : 0; fs->ack_have - at >= sizeof(struct ack);
+		     at += sizeof(struct ack)) {
+			struct ack ack;
 
-		memcpy(&ack, fs->ack_bytes + at, sizeof(ack));
-		if (fs->state == MIRROR_PAIRED)
-			take_ack(fs, &ack, &done);
+			memcpy(&ack, fs->ack_bytes + at, sizeof(ack));
+			if (fs->state == MIRROR_PAIRED)
+				take_ack(fs, &ack, &done);
+		}
+		if (stream_idle(fs))
+			pthread_cond_broadcast(&fs->idle_wake);
+		goes_on = fs->state == MIRROR_PAIRED;
 	}
-	if (stream_idle(fs))
-		pthread_cond_broadcast(&fs->idle_wake);
-	goes_on = fs->state == MIRROR_PAIRED;
-	pthread_mutex_unlock(&fs->stream_lock);
 	memmove(fs->ack_bytes, fs->ack_bytes + at, fs->ack_have - at);
 	fs->ack_have -= at;
 	peer_finish(fs, list, 0);

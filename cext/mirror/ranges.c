@@ -27,11 +27,12 @@ void do_fallocate(struct worker *worker)
 	// unless the caller is root.
 	if (worker->in->uid)
 		drop_privileges(worker, inode);
-	pthread_rwlock_wrlock(inode_stripe(fs, inode));
-	error = fallocate(fd, (int)in->mode, (off_t)in->offset, (off_t)in->length) ? -errno : 0;
-	if (!error)
-		stream_change(fs, &change);
-	pthread_rwlock_unlock(inode_stripe(fs, inode));
+	{
+		HOLD_WRITE_LOCK(inode_stripe(fs, inode));
+		error = fallocate(fd, (int)in->mode, (off_t)in->offset, (off_t)in->length) ? -errno : 0;
+		if (!error)
+			stream_change(fs, &change);
+	}
 	inode_put(inode, fd);
 	times_mark(fs, inode);
 	change_end(fs, change.op, error);
@@ -51,39 +52,45 @@ void do_lseek(struct worker *worker)
 	reply(worker, found < 0 ? (int)found : 0, &out, sizeof(out));
 }
 
-// Locks or unlocks both files. Two files may have the same lock, which is taken once. The order is fixed. Else: 1. One
-// copy locks the first file, another copy the second. 2. Each waits for the other.
-static void lock_both(struct mirror *fs, struct inode *a, struct inode *b, bool lock)
+// Copies in the local files, and sends the frame. Returns the number of bytes, or -errno.
+static ssize_t copy_and_send(struct mirror *fs, struct change *change, int from_fd, int to_fd)
 {
-	pthread_rwlock_t *first = inode_stripe(fs, a), *second = inode_stripe(fs, b);
+	off_t source = (off_t)change->frame.source, target = (off_t)change->frame.offset;
+	ssize_t done = copy_file_range(from_fd, &source, to_fd, &target, change->frame.length, 0);
 
-	if (first > second) {
-		pthread_rwlock_t *other = first;
+	if (done < 0)
+		return -errno;
+	change->frame.length = (uint64_t)done;
+	if (done > 0)
+		stream_change(fs, change);
+	return done;
+}
 
-		first = second;
-		second = other;
-	}
-	if (lock)
-		pthread_rwlock_wrlock(first);
-	if (lock && second != first)
-		pthread_rwlock_wrlock(second);
-	if (!lock)
-		pthread_rwlock_unlock(first);
-	if (!lock && second != first)
-		pthread_rwlock_unlock(second);
+// The peer copies from its own file, so no write to either file may come between the copy here and its frame.
+// Two files may have the same lock, which is taken once. The order of the locks is fixed. Else: 1. One copy locks the
+// first file, another copy the second. 2. Each waits for the other.
+static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, int from_fd, int to_fd)
+{
+	pthread_rwlock_t *one = inode_stripe(fs, change->other), *other = inode_stripe(fs, change->inode);
+
+	HOLD_WRITE_LOCK(one < other ? one : other);
+	if (one == other)
+		return copy_and_send(fs, change, from_fd, to_fd);
+	HOLD_WRITE_LOCK(one < other ? other : one);
+	return copy_and_send(fs, change, from_fd, to_fd);
 }
 
 static void copy_range(struct worker *worker, struct inode *from, struct inode *to, int to_fd, struct op *op)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_copy_file_range_in *in = (const void *)worker->body;
-	off_t source = (off_t)in->off_in, target = (off_t)in->off_out;
 	size_t length = in->len < MAX_COPY ? in->len : MAX_COPY;
-	struct change change = {.frame = {.op = WIRE_COPY, .source = in->off_in, .offset = in->off_out},
-				.inode = to,
-				.other = from,
-				.op = op,
-				.wait = WAIT_WRITE};
+	struct change change = {
+	    .frame = {.op = WIRE_COPY, .source = in->off_in, .offset = in->off_out, .length = length},
+	    .inode = to,
+	    .other = from,
+	    .op = op,
+	    .wait = WAIT_WRITE};
 	int from_fd;
 	ssize_t done;
 
@@ -95,15 +102,9 @@ static void copy_range(struct worker *worker, struct inode *from, struct inode *
 	from_fd = inode_open(fs, from, false);
 	if (worker->in->uid)
 		drop_privileges(worker, to);
-	// The peer copies from its own file, so no write to either file may come between the copy here and its frame.
-	lock_both(fs, from, to, true);
-	done = from_fd < 0 ? from_fd : copy_file_range(from_fd, &source, to_fd, &target, length, 0);
+	done = from_fd < 0 ? from_fd : copy_with_both_locked(fs, &change, from_fd, to_fd);
 	if (done < 0)
-		op->error = from_fd < 0 ? from_fd : -errno;
-	change.frame.length = done < 0 ? 0 : (uint64_t)done;
-	if (done > 0)
-		stream_change(fs, &change);
-	lock_both(fs, from, to, false);
+		op->error = (int)done;
 	inode_put(from, from_fd);
 	times_mark(fs, to);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)(done < 0 ? 0 : done)};

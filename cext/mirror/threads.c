@@ -130,19 +130,21 @@ int threads_start(struct receiver *receiver)
 
 void threads_run(struct receiver *receiver)
 {
-	pthread_mutex_lock(&receiver->threads_lock);
-	receiver->reading = false;
-	pthread_mutex_unlock(&receiver->threads_lock);
+	{
+		HOLD_LOCK(&receiver->threads_lock);
+		receiver->reading = false;
+	}
 	take_turns(receiver);
 }
 
 void threads_end(struct receiver *receiver)
 {
-	pthread_mutex_lock(&receiver->threads_lock);
-	receiver->ended = true;
-	pthread_cond_broadcast(&receiver->threads_wake);
-	pthread_cond_signal(&receiver->end_wake);
-	pthread_mutex_unlock(&receiver->threads_lock);
+	{
+		HOLD_LOCK(&receiver->threads_lock);
+		receiver->ended = true;
+		pthread_cond_broadcast(&receiver->threads_wake);
+		pthread_cond_signal(&receiver->end_wake);
+	}
 	for (int i = 0; i < receiver->helper_count; i++)
 		pthread_join(receiver->helpers[i], NULL);
 	if (receiver->alive)
