@@ -24,6 +24,7 @@ from farmd.base.handles import scoped
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
+from farmd.mirror.resync.attributes import give_owner_and_mode
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000
@@ -89,9 +90,8 @@ class DirectoryClone:
                 return  # A socket or pipe: its program makes it anew.
         except FileNotFoundError:
             return  # It is gone; the next round sees that.
-        os.chown(target, about.st_uid, about.st_gid, follow_symlinks=False)
-        if not stat.S_ISLNK(about.st_mode):
-            target.chmod(stat.S_IMODE(about.st_mode))
+        with scoped(os.open(target, os.O_PATH | os.O_NOFOLLOW)) as fd:
+            give_owner_and_mode(fd, about)
 
 
 class ImageClone(DirectoryClone):

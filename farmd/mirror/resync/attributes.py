@@ -37,6 +37,14 @@ def apply(fd: int, wanted: Attributes) -> None:
     checked(c.mirror_give_mtime(fd, *divmod(int(wanted["t"]), 1_000_000_000)))
 
 
+def give_owner_and_mode(fd: int, like: os.stat_result) -> None:
+    """Give the file the owner and mode of another file of its type. Raises OSError."""
+    c = library()[1]
+    checked(c.mirror_give_owner(fd, like.st_uid, like.st_gid))
+    if not stat.S_ISLNK(like.st_mode):
+        checked(c.mirror_give_mode(fd, stat.S_IMODE(like.st_mode)))
+
+
 def _extended(fd: int) -> dict[str, str]:
     path = handles.through(fd)
     try:
