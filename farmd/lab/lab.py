@@ -25,7 +25,7 @@ from farmd.lab import netns, render
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import PIN_DIR, RUN_DIR, Host, HostKind, LabPlan
-from farmd.lab.servers import Server, forget, wait_free
+from farmd.lab.servers import Server, forget, kill_server, wait_free
 from farmd.model.nodes import Power
 
 FARMD_PARTS = (ProcessRole.DAEMON, ProcessRole.ENGINE)
@@ -321,6 +321,7 @@ class Lab:
     def _remove(self) -> None:
         mine = [name for name in netns.namespaces() if self.plan.owns_namespace(name)]
         for namespace in mine:
+            kill_server(namespace)
             netns.clear(namespace)
         # A pin keeps its program attached, so pins go before the interfaces they hold on to.
         shutil.rmtree(self.plan.pins, ignore_errors=True)

@@ -8,8 +8,10 @@ steer a server that another one started.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
+import select
 import signal
 import struct
 import subprocess
@@ -133,10 +135,8 @@ class Server:
 
     def power_cut(self) -> None:
         """Take its power away: every process ends at once, and what was not flushed to the disk is lost."""
-        pid = self._running()
         self.lose_disk()
-        os.kill(pid, signal.SIGKILL)
-        self._wait("it is off", lambda: self.pid() is None, seconds=20)
+        kill_server(self.namespace)
 
     def lose_disk(self) -> None:
         """Its disk answers with errors until its next boot, and what was not flushed is lost. Its processes go on."""
@@ -147,16 +147,7 @@ class Server:
 
     def pid(self) -> int | None:
         """Its process 1 as this machine numbers it; None while it is off or does not run its own systemd yet."""
-        for process in netns.processes(self.namespace):
-            try:
-                status = Path(f"/proc/{process.pid}/status").read_text()
-            except OSError:
-                continue
-            numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
-            # Before that it is systemd-nspawn, which still sees this machine's files.
-            if len(numbers) > 1 and numbers[-1] == "1" and status.startswith("Name:\tsystemd\n"):
-                return process.pid
-        return None
+        return _first_process(self.namespace)
 
     def command(self, argv: Sequence[str], *, outer_network: bool = False) -> list[str]:
         """The command line that runs `argv` on the server; with `outer_network` in this machine's network."""
@@ -213,6 +204,26 @@ class Server:
             time.sleep(_POLL_S)
 
 
+def kill_server(namespace: str, *, seconds: float = 20) -> None:
+    """End all processes of the server in a namespace, if one runs there, and only then its mounts. Raises TimedOut.
+
+    Else the last process would unmount everything while it ends. If that is a mirror's data path, it waits for an image
+    that waits for the data path, and from then on every `sync` on this machine hangs.
+    """
+    if (pid := _first_process(namespace)) is None:
+        return
+    with (
+        contextlib.suppress(FileNotFoundError, ProcessLookupError),  # It has just ended by itself.
+        scoped(os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY)),
+        scoped(os.pidfd_open(pid)) as first,
+    ):
+        signal.pidfd_send_signal(first, signal.SIGKILL)
+        ended = select.poll()  # Process 1 ends after all the others.
+        ended.register(first, select.POLLIN)
+        if not ended.poll(seconds * 1000):
+            raise TimedOut(namespace, "its processes do not end", "They hang in the kernel; look at dmesg")
+
+
 def forget(namespace: str) -> None:
     """Remove what a server that is off has left in the kernel: its control groups."""
     for top in (_CGROUPS / "unified", _CGROUPS / "systemd", _CGROUPS):
@@ -230,6 +241,19 @@ def wait_free(disk: Path, *, seconds: float = 60) -> None:
         if time.monotonic() > deadline:
             raise TimedOut(str(disk), "another process still has it mounted", "See `losetup -a` and end that process")
         time.sleep(_POLL_S)
+
+
+def _first_process(namespace: str) -> int | None:
+    for process in netns.processes(namespace):
+        try:
+            status = Path(f"/proc/{process.pid}/status").read_text()
+        except OSError:
+            continue
+        numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
+        # Before that it is systemd-nspawn, which still sees this machine's files.
+        if len(numbers) > 1 and numbers[-1] == "1" and status.startswith("Name:\tsystemd\n"):
+            return process.pid
+    return None
 
 
 def _cgroup(namespace: str) -> str:
