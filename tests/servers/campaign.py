@@ -219,6 +219,8 @@ def _hung(lab: Lab, node: str) -> None:
 def _mirror(lab: Lab, node: str) -> None:
     """The mirror's agent on the primary is killed."""
     must(lab, node, "systemctl", "kill", "--kill-whom=main", "--signal=KILL", "farm-mirror@db")
+    # Until then it still says that it serves, though the other node may get the database.
+    Farm(lab).wait("farmd sees that", lambda: database.state(lab, node) != "PRIM (Ready)", seconds=60)
 
 
 def _agent(lab: Lab, node: str) -> None:
