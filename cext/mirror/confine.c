@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // The cage of the process that applies what the peer sends. After mirror_confine() it sees a file system of its own:
-// read-only copies of what programs need, a small scratch, and of /proc only itself, because /proc/PID/root would lead
-// to other processes' files. The process reaches the replicated directory and its records only through descriptors that
-// it already has. Their mounts are nodev, nosuid and noexec, and ".." does not lead out of them. The process keeps the
-// capabilities that it needs to create files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there
-// for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses every system call that is
-// not on a list. Nothing of this can be undone. The process has its own PID namespace from its start (confine.py).
+// read-only copies of what programs need, a small scratch, and of /proc only what confine.py names. Most of /proc
+// would lead to the host's files. The process reaches the replicated directory and its records only through descriptors
+// that it already has. Their mounts are nodev, nosuid and noexec, and ".." does not lead out of them. The process keeps
+// the capabilities that it needs to create files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is
+// there for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses every system call
+// that is not on a list. Nothing of this can be undone. The process has its own PID namespace from its start
+// (confine.py).
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -351,15 +352,6 @@ struct place {
 	int fd;
 };
 
-// The folder of this process in /proc becomes the new root's /proc/self. It shows no other process.
-// The link must lead there, not getpid(): the process is number 1 in its PID namespace, and /proc is the host's.
-static int take_own_proc(struct place *place)
-{
-	strcpy(place->path, "/proc/self");
-	place->fd = copy_mount(AT_FDCWD, place->path, 0, MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID);
-	return place->fd < 0 ? place->fd : 0;
-}
-
 static int take_place(struct place *place)
 {
 	ssize_t length = readlink(place->path, place->link, sizeof(place->link) - 1);
@@ -410,7 +402,7 @@ static int enter_root(void)
 static int new_root(const char *readable)
 {
 	AUTO_FREE struct place *places = calloc(PLACES, sizeof(*places));
-	int count = 0, error = places ? take_own_proc(&places[count++]) : -ENOMEM;
+	int count = 0, error = places ? 0 : -ENOMEM;
 
 	for (const char *line = readable; !error && *line; line += strcspn(line, "\n"), line += *line == '\n') {
 		size_t length = strcspn(line, "\n");

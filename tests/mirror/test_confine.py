@@ -127,7 +127,10 @@ attempts = {
     "the capabilities of another process": lambda: call(libc.capget((ctypes.c_int * 2)(0x20080522, other), ROOM)),
     "the clock of another process": lambda: __import__("time").clock_gettime(~other << 3 | 2),
     "read secrets": lambda: os.open("/etc/shadow", os.O_RDONLY),
+    "its program on the host's mount": lambda: os.stat("/proc/self/exe"),
+    "its libraries on the host's mount": lambda: os.listdir("/proc/self/map_files"),
 }
+status = open("/proc/self/status")  # The kernel makes the text when it is read.
 if not uncaged:
     confine(root, records)
 told = {}
@@ -138,8 +141,8 @@ for name in uncaged or attempts:
     except OSError as error:
         told[name] = errno.errorcode.get(error.errno, "?")
 told["processes"] = [pid for pid in range(1, 32768) if libc.sched_getaffinity(pid, len(ROOM), ROOM) == 0]
-told["status"] = open("/proc/self/status").read()
-told["mounts"] = [line.split()[4] for line in open("/proc/self/mountinfo")]
+told["status"] = status.read()
+told["mounts"] = [path for path in ("/usr", "/etc", "/var", "/root", "/home") if os.path.ismount(path)]
 print(json.dumps(told))
 """
 WORK = (
@@ -151,6 +154,7 @@ REFUSED = {
     "ENOENT": (
         *("path", "up", "up by descriptor", "symlink", "delete", "read secrets"),
         *("memory of another process", "what another process sees", "all processes"),
+        *("its program on the host's mount", "its libraries on the host's mount"),
     ),
     # Its PID namespace has no such process. The filter allows these calls.
     "ESRCH": ("the processors of another process", "the capabilities of another process"),
@@ -177,6 +181,7 @@ HARMLESS = (
     *("change what capabilities mean", "kill", "a signal by a descriptor", "become somebody else's parent"),
     *("memory of another process", "what another process sees", "all processes", "limits of another process"),
     *("the processors of another process", "the capabilities of another process", "the clock of another process"),
+    *("its program on the host's mount", "its libraries on the host's mount"),
     "a copy of a mount that can be written",
 )
 """The ways out that may be gone without the cage, in this order. The others would damage this machine."""
@@ -233,7 +238,7 @@ def test_it_can_name_no_process_but_itself(told: dict[str, object]) -> None:
     status = dict(line.split(":\t", 1) for line in str(told["status"]).splitlines() if ":\t" in line)
     # A thread of an attempt may not be quite gone.
     assert told["processes"] in ([1], [1, 2])
-    assert status["NSpid"].split()[1:][-1:] == ["1"], "/proc/self is the folder of another process"
+    assert status["NSpid"].split()[1:][-1:] == ["1"]
 
 
 @pytest.mark.parametrize("how", ["its agent ends it", "it hangs", "SIGTERM"])
@@ -275,7 +280,7 @@ def test_what_it_is_left_with(told: dict[str, object]) -> None:
     assert int(status["CapEff"], 16) == int(status["CapBnd"], 16) == sum(1 << cap for cap in wanted)
     assert int(status["CapInh"], 16) == int(status["CapAmb"], 16) == 0
     assert (status["NoNewPrivs"], status["Seccomp"]) == ("1", "2")
-    assert not {"/etc", "/var", "/root", "/home"} & set(told["mounts"])  # type: ignore[call-overload]
+    assert told["mounts"] == ["/usr"]
 
 
 def test_without_the_cage_the_same_attempts_succeed(tmp_path: Path) -> None:

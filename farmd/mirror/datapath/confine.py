@@ -15,8 +15,11 @@ from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.mirror.datapath.native import library
 
-SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl", "/proc/sys")
-"""What the confined process can still read, and not write. It needs the boot id from /proc/sys."""
+SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
+"""What the confined process can still read, and not write. It needs the boot id from /proc/sys.
+
+Not all of /proc/self: `exe` and `map_files` lead to Python and its libraries on the host's mounts, which take writes.
+"""
 _NEW_PIDS = 0x20000000
 
 
