@@ -197,6 +197,23 @@ def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None
     assert _claim(_node(record).handle(0, Ordered(Promote(Accept.INCONSISTENT)))).forced
 
 
+def test_a_half_synced_copy_does_not_take_a_peer_that_is_not_connected_for_stopped() -> None:
+    node = _node()
+    node.handle(0, DiskFailed("Input/output error"))
+
+    assert node.status().why == "its disk failed a write; node 2 is not connected: start it, unless it runs"
+
+
+def test_a_primary_with_a_failed_disk_never_advises_to_pass_over_the_peers_snapshot() -> None:
+    """It cannot know whether the peer has one. `--accept inconsistent` would take the mixture in any case."""
+    node = _primary()
+    node.handle(0, DiskFailed("Input/output error"))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, consistent=False)))
+
+    assert "promote node 2 with --accept stale" in node.status().why
+
+
 def test_without_a_third_machine_a_node_is_promoted_only_if_it_knows_what_the_peer_did() -> None:
     alone = replace(SETTINGS, by_operator=True)
     order = Ordered(Promote())

@@ -59,7 +59,9 @@ def _why(state: MirrorState) -> str:
     if state.record.half_synced:
         if state.peer_hello is not None and state.peer_hello.primary:
             return f"{state.why_half_synced}; see the status of {peer}, which is primary"
-        return f"{state.why_half_synced}; {'start' if state.session is None else 'promote'} {peer}"
+        if state.session is None:
+            return f"{state.why_half_synced}; {peer} is not connected: start it, unless it runs"
+        return f"{state.why_half_synced}; promote {peer}"
     if not state.record.consistent:
         return "this copy holds nothing of the mirror yet"
     if state.session is None:
