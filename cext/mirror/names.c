@@ -81,9 +81,12 @@ struct making { // of a new inode
 	struct stat st;
 };
 
-// A new inode was made here and cannot be sent. So the peer is given up, and the next resync sends the inode.
+// A new inode was made here and cannot be sent. So the peer is given up, and the next resync sends the inode. Not so if
+// the disk has failed, which change_end() reports: then the peer must stay in sync, so that it can take over.
 static void drop_peer(struct mirror *fs, int code)
 {
+	if (code == EIO)
+		return;
 	HOLD_LOCK(&fs->stream_lock);
 	peer_lost(fs, code, "a new file could not be sent to the peer");
 }
