@@ -89,6 +89,22 @@ static int job_finish(struct target *target, struct file_job *job)
 	return result;
 }
 
+// A file's last block is used only in part, so the kernel reads it before a write to it, and before a change of the
+// size. If that block is bad, all of these fail. Call this after such a failure: it makes the file a hole from `offset`
+// on.
+static int drop_bad_end(const struct file_job *job, uint64_t offset)
+{
+	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;
+}
+
+// Gives the file the source's size. The comparison that follows finds what was dropped for that.
+static int resize(const struct file_job *job, uint64_t old_size)
+{
+	uint64_t kept = old_size < job->meta.size ? old_size : job->meta.size;
+
+	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, kept / BLOCK_SIZE * BLOCK_SIZE) : 0;
+}
+
 // 0; 1 if the target's file was replaced or removed meanwhile; -1: the run has failed.
 static int job_open(struct target *target, struct file_job *job)
 {
@@ -118,7 +134,7 @@ static int job_open(struct target *target, struct file_job *job)
 		posix_fadvise(job->fd, 0, 0, POSIX_FADV_DONTNEED);
 	}
 	job->other_size = now.meta.size != job->meta.size;
-	if (job->other_size && target->writes && (target_changes(target) || ftruncate(job->fd, (off_t)job->meta.size)))
+	if (job->other_size && target->writes && (target_changes(target) || resize(job, now.meta.size)))
 		return target_fail(target, errno, "changing the size of", job->folder->path, job->name);
 	return 0;
 }
@@ -271,15 +287,22 @@ static int part_fits(const struct target *target, const struct slot *slot, uint6
 	       offset - slot->offset <= slot->length - length;
 }
 
-// A file's last block is written only in part, so the kernel reads it first. If that block is bad, every write to it
-// fails. So the file's end is cut off then, and written anew.
 static int write_part(const struct file_job *job, uint64_t offset, const void *data, size_t length)
 {
 	if (!apply_data(job->fd, offset, data, length))
 		return 0;
-	if (errno != EIO || offset + length != job->meta.size || ftruncate(job->fd, (off_t)offset))
+	if (offset + length != job->meta.size || drop_bad_end(job, offset))
 		return -1;
 	return apply_data(job->fd, offset, data, length);
+}
+
+static int zero_part(const struct file_job *job, uint64_t offset, uint64_t length, int hole)
+{
+	if (!apply_zeros(job->fd, offset, length, hole))
+		return 0;
+	if (offset + length != job->meta.size || drop_bad_end(job, offset))
+		return -1;
+	return apply_zeros(job->fd, offset, length, hole);
 }
 
 int contents_blocks(struct target *target, struct slot *slot, struct reader *body)
@@ -304,7 +327,7 @@ int contents_zeros(struct target *target, struct slot *slot, struct reader *body
 
 	if (body->bad || !part_fits(target, slot, offset, length))
 		return bad_part(target);
-	if (target_changes(target) || apply_zeros(slot->job->fd, offset, length, hole))
+	if (target_changes(target) || zero_part(slot->job, offset, length, hole))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	return 0;
 }

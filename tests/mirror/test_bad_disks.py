@@ -6,16 +6,26 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.covers import BACKING
-from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
+from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+
+def _keep_busy(node: MirrorNode) -> None:
+    """Stop its agent for a second. A busy agent reads all that its data path has said before it acts."""
+    agent = node.pids()[0]
+    os.kill(agent, signal.SIGSTOP)
+    threading.Timer(1.0, os.kill, (agent, signal.SIGCONT)).start()
 
 
 def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_way_back() -> None:
@@ -27,9 +37,7 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
             for _ in range(50):  # The data path keeps a file open that is used often.
                 os.pwrite(fd, b"a" * 4096, 0)
             run("xfs_io", "-x", "-c", "shutdown", one.second)
-            agent = one.pids()[0]
-            os.kill(agent, signal.SIGSTOP)  # A busy agent reads all that its data path has said before it acts.
-            threading.Timer(1.0, os.kill, (agent, signal.SIGCONT)).start()
+            _keep_busy(one)
             with pytest.raises(OSError, match=r"error|not connected"):
                 os.pwrite(fd, b"b" * 4096, 4096)
         two.wait("primary", lambda status: status["role"] == "primary", 20)
@@ -42,6 +50,45 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
         one.wal_disk.mount()
         one.ctl("start")
         equal(nodes, two)
+
+
+def _stop_behind_mkdir(pid: int) -> None:
+    """Stop and continue a process, until one of its threads has stopped on its way back from mkdirat()."""
+    mkdirat = {"x86_64": "258", "aarch64": "34"}[os.uname().machine]
+
+    def is_caught() -> bool:
+        os.kill(pid, signal.SIGSTOP)
+        threads = list(Path(f"/proc/{pid}/task").iterdir())
+        until("it has stopped", lambda: all(") T " in (each / "stat").read_text() for each in threads))
+        if any((each / "syscall").read_text().split()[0] == mkdirat for each in threads):
+            return True
+        os.kill(pid, signal.SIGCONT)
+        return False
+
+    until("it is in mkdirat()", is_caught)
+
+
+def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() -> None:
+    """The directory is made, and the data path cannot look at it any more."""
+    with TwoNodes("exc", second="ext4", disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.wal / "before", b"good")
+        new, data_path = one.wal / "new", one.data_path_pid()
+
+        def make_folders() -> None:
+            with suppress(OSError):
+                while True:
+                    new.mkdir()
+                    new.rmdir()
+
+        threading.Thread(target=make_folders, daemon=True).start()
+        _stop_behind_mkdir(data_path)
+        run("xfs_io", "-x", "-c", "shutdown", one.second)
+        _keep_busy(one)
+        os.kill(data_path, signal.SIGCONT)
+        two.wait("primary", lambda status: status["role"] == "primary", 20)
+        assert (two.wal / "before").read_bytes() == b"good"
 
 
 def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() -> None:
@@ -72,4 +119,24 @@ def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> N
         two.ctl("start")
         one.wait_in_sync(30)
         assert (two.data / "table").read_bytes() == data
+        equal(nodes, one)
+
+
+@pytest.mark.parametrize("change", ["zeros", "hole", "shrinks", "grows"])
+def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(change: str) -> None:
+    """The kernel also reads that block to cut a file off in it, or to make the file longer."""
+    with TwoNodes("ebz", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        data = os.urandom(70_000)
+        write(one.data / "table", data)
+        rot(two, "table", data[69_900:69_964])
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        if change == "zeros":
+            write(one.data / "table", data[:65_536].ljust(70_000, b"\0"))
+        for size in {"hole": (65_536, 70_000), "shrinks": (69_800,), "grows": (200_000,)}.get(change, ()):
+            os.truncate(one.data / "table", size)
+        two.ctl("start")
+        one.wait_in_sync(40)
         equal(nodes, one)
