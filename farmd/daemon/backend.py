@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import NotFound, Refused
+from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.config.farmconfig import FarmConfig, Member
+from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.inforce import LocalConfigs
@@ -33,7 +34,7 @@ from farmd.model.answers import (
     ProblemData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import Role
+from farmd.model.nodes import SILENT, Role
 from farmd.model.question import Question
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
 
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""
+_NOTICE_S = 1.0
+"""How long an order waits for the node that it concerns to take notice."""
 
 
 class DaemonBackend(ServerBackend):
@@ -57,6 +60,7 @@ class DaemonBackend(ServerBackend):
         filter_: Filter | None,
         problems: list[ProblemData],
         movable: Callable[[], frozenset[str]],
+        nodes: ClusterNodes,
     ) -> None:
         """`movable`: see `ModuleHost`."""
         super().__init__(daemon)
@@ -67,6 +71,7 @@ class DaemonBackend(ServerBackend):
         self._filter = filter_
         self._problems = problems
         self._movable = movable
+        self._nodes = nodes
         self.departure = Departure(engine, config, daemon.tell, movable)
 
     async def status(self) -> FarmStatus:
@@ -98,6 +103,10 @@ class DaemonBackend(ServerBackend):
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
+        if target.id == self._config.me.id:
+            await self.departure.keep_drain()
+        elif report.view is not None and target.id in report.view.drained:
+            await self._give_notice(target, drained=True)
         text = f"{member} takes no new clients from the next view on"
         return Operation(accepted=True, text=text)
 
@@ -110,7 +119,24 @@ class DaemonBackend(ServerBackend):
             self.departure.take_back()
         await self._engine.ask("request", kind="ready", member=target.id, lasting=True)
         self._events.append("ready.requested", f"{member} is to serve again", {"member": member})
+        if target.id != self._config.me.id:
+            await self._give_notice(target, drained=False)
         return Operation(accepted=True, text=f"{member} takes its share again from the next view on")
+
+    async def _give_notice(self, target: Member, *, drained: bool) -> None:
+        """Tell `target` of a drain or a `ready`, if it answers. It may wait to leave, and see neither in a view."""
+        with suppress(FarmError):
+            if any(peer.id == target.id and peer.state not in SILENT for peer in (await self._engine.report()).peers):
+                await self._nodes.call(target.name, "POST", "/v1/leave/drain", {"wanted": drained}, within_s=_NOTICE_S)
+
+    async def take_notice(self, *, drained: bool) -> Operation:
+        """Another node has got a drain or a `ready` for this one. That matters only to a departure that waits."""
+        if not self.departure.is_waiting:
+            return Operation(accepted=False, text=f"{self.name} does not wait to leave")
+        if not drained:
+            return await self.ready(self._config.me.name)
+        await self.departure.keep_drain()
+        return Operation(accepted=True, text=f"{self.name} stays drained when it comes back")
 
     async def _go_on_alone(self, target: Member) -> Operation:
         if target.id != self._config.me.id:

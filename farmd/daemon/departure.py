@@ -23,10 +23,11 @@ from farmd.modules.memory import boot_id
 
 _LOOK_S = 0.25
 _MARK = "departs"
-"""A file in the state folder. It exists while this node is drained only in order to leave. It holds the server's boot
-id, the deadline in CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order was that.
+"""A file in the state folder. It exists while this node has drained itself in order to leave. It holds the server's
+boot id, the deadline in CLOCK_BOOTTIME nanoseconds, `_KEPT` if a person has ordered a drain since, and `_FORCED` if
+the order was that.
 """
-_FORCED = " forced"
+_KEPT, _FORCED = " kept", " forced"
 _TURN_S = 1.0
 """Nodes that are to leave together go by their numbers, this far apart: each must see the one before go."""
 _READY = "`farmctl ready` has ended its drain"
@@ -37,8 +38,15 @@ _HANDOVER_NS = 20_000_000_000
 
 
 def mark_of(config: FarmConfig) -> Path:
-    """The file that shows an interrupted departure. If the departure is not resumed, the drain must be ended."""
+    """The file that shows an interrupted departure."""
     return config.state_dir / _MARK
+
+
+def has_left_a_drain(config: FarmConfig) -> bool:
+    """Whether an interrupted departure is not resumed, and nobody else wants its drain. That drain must be ended."""
+    with suppress(OSError, ValueError):
+        return _KEPT not in mark_of(config).read_text() and left_s(config) is None
+    return False
 
 
 def left_s(config: FarmConfig) -> float | None:
@@ -91,15 +99,27 @@ class Departure:
     def go_on(self) -> None:
         """Resume a departure that a restart of farmd interrupted."""
         if (rest_s := left_s(self._config)) is not None:
-            self._drained_by_us = True
-            self.begin(rest_s, force=self._mark.read_text().endswith(_FORCED))
+            mark = self._mark.read_text()
+            self._drained_by_us = _KEPT not in mark
+            self.begin(rest_s, force=mark.endswith(_FORCED))
             self._was_drained = True  # If the drain is over, somebody has ended it while farmd was away.
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether this node is to leave, and has not begun to."""
+        return self._task is not None and not self._task.done() and not self._engine.leaving
 
     def take_back(self) -> None:
         """A person wants this node to serve. No view may have shown its drain yet."""
-        if self._task is not None and not self._task.done() and not self._engine.leaving:
+        if self._task is not None and self.is_waiting:
             self._task.cancel()
             self._stay(_READY)
+
+    async def keep_drain(self) -> None:
+        """A person has ordered a drain of this node, so the drain shall outlast the departure."""
+        if self.is_waiting and self._drained_by_us:
+            self._drained_by_us = False
+            await self._write_mark()
 
     def problems(self) -> Iterator[ProblemData]:
         """For `status`: what a departure still waits for."""
@@ -130,7 +150,7 @@ class Departure:
                 break
             await asyncio.sleep(_LOOK_S)
         if not self._is_forced and (why := await self._why_needed()):
-            if self._drained_by_us:
+            if self._drained_by_us and why != _READY:
                 with suppress(FarmError):
                     await self._engine.ask("request", kind="ready", member=self._me, lasting=True)
             self._stay(why)
@@ -144,7 +164,7 @@ class Departure:
             self._tell("leave.failed", str(error))
 
     async def _why_needed(self) -> str:
-        """Why the farm cannot do without this node now; "" if it can."""
+        """Why this node must stay now; "" if it may go."""
         try:
             if (view := (await self._engine.report()).view) is not None:
                 await asyncio.sleep(_TURN_S * sum(node < self._me for node in view.drained & view.members))
@@ -153,6 +173,8 @@ class Departure:
             if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:
                 await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
                 report = await self._engine.report()
+            if self._is_taken_back(report):
+                return _READY
             refuse_dark_leave(self._config, report, self._movable())
         except Refused as error:
             return error.cause
@@ -182,8 +204,11 @@ class Departure:
         if others and others <= report.view.drained:
             return True  # The drained nodes serve once this node has left. While it drained, no node would.
         self._drained_by_us = True
-        mark = f"{boot_id()} {self._until_ns}{_FORCED if self._is_forced else ''}"
-        with suppress(OSError):
-            await asyncio.to_thread(replace_file, self._mark, mark.encode())
+        await self._write_mark()
         await self._engine.ask("request", kind="drain", member=self._me)
         return False
+
+    async def _write_mark(self) -> None:
+        words = f"{'' if self._drained_by_us else _KEPT}{_FORCED if self._is_forced else ''}"
+        with suppress(OSError):
+            await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}{words}".encode())

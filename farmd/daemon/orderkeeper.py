@@ -14,7 +14,7 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.settings import Orders
 from farmd.config.farmconfig import FarmConfig
-from farmd.daemon.departure import left_s, mark_of
+from farmd.daemon.departure import has_left_a_drain, mark_of
 from farmd.daemon.part import Part
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.view import NO_CONFIG, View, weights_table
@@ -32,7 +32,7 @@ class OrderKeeper(Part):
     def __init__(self, config: FarmConfig, engine: EngineSupervisor, store: ConfigStore) -> None:
         self.name = "orders"
         self._config, self._engine, self._store = config, engine, store
-        self._was_leaving = mark_of(config).exists() and left_s(config) is None
+        self._was_leaving = has_left_a_drain(config)
         self._kept: Orders | None = None
         self._news = asyncio.Event()
         self._since_s = dict.fromkeys(store.orders(NO_CONFIG).drained, -inf)

@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from farmd.client import Client
 from farmd.lab import netns
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
@@ -90,6 +91,26 @@ def test_of_two_nodes_that_are_to_leave_at_once_one_stays_for_the_majority(make_
         stays.ready("node3")  # Before a view has shown the drain.
         time.sleep(3)
         assert state_of(farm, "node3") in ("up", "draining")
+
+
+def test_a_leave_that_waits_follows_orders_that_another_node_gets(make_farm: MakeFarm) -> None:
+    """The views do not show them: `ready` comes between two looks, and `drain` finds the node drained already."""
+    farm = make_farm(console=True)
+    there = Client(farm.lab.plan.directory / "node1" / "api.sock", node="node2")
+    farm.wait("node2 takes orders of node1", lambda: bool(there.status()), seconds=PATIENCE_S)
+    with Connections(farm.lab.plan, 30):
+        farm.lab.api("node2").leave(within_s=60)
+        farm.lab.api("node1").ready("node2")
+        farm.wait("node2 stays", lambda: bool(farm.first_event("node2", "leave.failed", after=0)), seconds=10)
+        farm.wait_serving(NODES)
+
+        farm.lab.api("node2").leave(within_s=60)
+        farm.wait("node2 takes no new clients", lambda: farm.buckets("node1")["node2"] == 0)
+        farm.lab.api("node1").drain("node2")
+    farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None, seconds=15)
+    farm.lab.start("node2")
+    farm.wait("node2 is back", lambda: state_of(farm, "node2") in ("up", "drained"), seconds=PATIENCE_S)
+    assert state_of(farm, "node2") == "drained"
 
 
 def state_of(farm: Farm, node: str) -> str:

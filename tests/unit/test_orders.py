@@ -205,3 +205,36 @@ def test_ready_ends_a_leave_also_while_farmd_starts_again(tmp_path: Path) -> Non
     undrained = engine.said
     assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), lambda: setattr(engine, "said", undrained))
     assert engine.asked == ["drain"]
+
+
+def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    undrained = engine.said
+
+    def ready_comes_late() -> None:
+        engine.said = farms.report(farms.view(frozenset({ONE, TWO}), drained=frozenset({ONE})))
+        asyncio.get_running_loop().call_later(0.8, setattr, engine, "said", undrained)
+
+    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready_comes_late)
+    assert engine.asked == ["drain"]
+
+
+def test_a_drain_that_was_ordered_during_a_leave_outlasts_restarts_and_a_power_loss(tmp_path: Path) -> None:
+    config, engine = farms.config(tmp_path), ObedientEngine()
+    config.state_dir.mkdir()
+    supervisor = cast(EngineSupervisor, engine)
+
+    async def scene() -> None:
+        before, after = (Departure(supervisor, config, lambda *_: None) for _ in range(2))
+        before.begin(10)
+        while not engine.asked:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await before.keep_drain()
+        after.go_on()
+        assert after.is_waiting
+        assert not after._drained_by_us
+
+    asyncio.run(scene())
+    mark_of(config).write_text("earlier" + mark_of(config).read_text())
+    asyncio.run(OrderKeeper(config, supervisor, ConfigStore(config.state_dir))._look(engine.said))
+    assert engine.asked == ["drain"]
