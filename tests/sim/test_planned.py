@@ -232,6 +232,18 @@ def test_ready_gives_the_node_its_share_back() -> None:
     assert abs(status(world, 1).planes[0].own.bit_count() - BUCKETS // 3) <= 1
 
 
+@pytest.mark.parametrize("gap_ms", [3, 5, 10, 20, 40])
+def test_a_drain_that_was_ended_at_once_does_not_come_back(gap_ms: int) -> None:
+    """The asking voter keeps its own request, and would propose it again when the leader seems to do nothing."""
+    world = formed(Farm(3))
+    world.request(N1, Drain(N1))
+    wait(world, gap_ms * MS)
+    assert status(world, 1).view.drained == {N1}
+    world.request(N0, Ready(N1))
+    wait(world, 3 * SECOND)
+    assert status(world, 0).view.drained == frozenset()
+
+
 def test_weights_move_only_what_they_must() -> None:
     world = formed(Farm(4, groups=2))
     before = status(world, 0).view

@@ -104,6 +104,11 @@ class Inbox:
         if first is not None:
             self._asks = dict(sorted(self._asks.items(), key=lambda item: item[0].number))
 
+    def drop_answered(self, state: State) -> None:
+        """Forget what the view has carried out. The next view may undo it at once, and no longer names it."""
+        for key in state.answered if state.started else ():
+            self._asks.pop(key, None)
+
     def wishes(self, state: State, now_ns: int) -> Wishes:
         """What the next view should say; requests that are old, answered or carried out are dropped."""
         view, answered = state.view, state.answered if state.started else ()
@@ -176,6 +181,7 @@ class Asker:
 
     def step(self, state: State, now_ns: int, inbox: Inbox) -> None:
         """Notice what has been carried out, give up what is too old, ask again for the rest."""
+        inbox.drop_answered(state)
         for key, wanted in list(self._wanted.items()):
             request = wanted.ask.request
             what = describe(state, state.me, request)
