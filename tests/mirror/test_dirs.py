@@ -213,6 +213,7 @@ def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> No
         engine = one.status()["data_path_pid"]
         # Through descriptors: by path, a probe would land below a mount that goes this very moment.
         inside = [os.open(path, os.O_PATH | os.O_DIRECTORY) for path in one.directories]
+        assert all(_writable(fd) for fd in inside)
         chosen = {"mirrord": pids[:1], "data path": [engine], "both": pids}[who]
         for pid in chosen:
             os.kill(pid, signal.SIGKILL)
@@ -286,8 +287,10 @@ def test_both_processes_die_between_two_mounts(tmp_path: Path) -> None:
 
 
 def _writable(directory: int) -> bool:
+    """It must write: the kernel opens a file that it knows without asking the mirror, also on a dead mount."""
     try:
-        os.close(os.open("probe", os.O_CREAT | os.O_WRONLY, dir_fd=directory))
+        with open(os.open("probe", os.O_CREAT | os.O_WRONLY, dir_fd=directory), "wb", buffering=0) as probe:
+            probe.write(b"x")
     except OSError:
         return False
     return True
