@@ -46,7 +46,8 @@ def replace_file(path: Path, data: bytes, *, mode: int = 0o600, group: int = -1)
     `group`: -1 for the group of this process.
     """
     new = path.with_name(f"{path.name}.new.{os.getpid()}")
-    with handles.scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)) as fd:
+    new.unlink(missing_ok=True)  # A mirror's receiver may have put a link or a device there, to have it written.
+    with handles.scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)) as fd:
         os.fchown(fd, -1, group)
         os.fchmod(fd, mode)
         write_all(fd, data, 0)
