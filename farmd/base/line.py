@@ -1,11 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How farmd's processes call each other: JSON lines over a unix socket of mode 0600. Only a mirror calls its data path
-in another way, which passes descriptors (`farmd.mirror.node.child`).
+"""How farmd's processes call each other: the lines of `farmd.base.lineformat` over a unix socket.
 
-The caller asks (`{"ask": "report", "n": 7, ...}`) and gets one answer: `{"n": 7, ...}`, or `error` with code, subject,
-cause and next step, and beside it what a person may `accept`. The called process also sends events on its own
-(`{"event": {...}}`). It runs on when its caller hangs up, so a restart of farmd does not end the processes that farmd
-started.
+The caller asks and gets one answer to each request. The called process also sends events on its own. A `LineServer`
+runs on when its caller hangs up, so a restart of farmd does not end the processes that farmd started.
 """
 
 from __future__ import annotations
@@ -18,13 +15,14 @@ import signal
 import socket
 import struct
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, error_of, reason
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
+from farmd.base.lineformat import Message, answer_line, event_line, opened, request_line
 
 LINE_LIMIT = 4 << 20
 """Longest line in bytes: a report of the engine with 17 shared groups has about 100 kB."""
@@ -35,8 +33,8 @@ _KEPT_EVENTS = 200
 """Events that happen while nobody is connected; the next caller gets them."""
 _FAREWELL_S = 1.0
 """A process that ends waits this long for its callers to read the last lines."""
+_IF_IT_GOES_ON = "If this goes on, read `journalctl -u farmd` and restart farmd"
 
-Message = dict[str, Any]
 Answer = Callable[[str, Message], Message | Awaitable[Message]]
 """Gets what is asked and its arguments. The caller gets a plain answer at once, an awaitable one when it is ready."""
 
@@ -52,7 +50,7 @@ class Line:
         self._pid: int
         (self._pid,) = struct.unpack_from("=i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
         self._numbers = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[Message]] = {}
+        self._waiting: dict[int, asyncio.Future[Message | FarmError]] = {}
         self.lost = asyncio.Event()
         """Set once the process at the other end is gone."""
 
@@ -72,6 +70,15 @@ class Line:
             raise KernelError(f"socket {path}", reason(error), "Run farmd as root") from error
         return cls(reader, writer, peer)
 
+    @classmethod
+    async def pair(cls, peer: str) -> tuple[Self, socket.socket]:
+        """A line to a process that the caller is about to start, and the socket that this process must inherit.
+
+        `pid` and `end` are not for such a line: the kernel names the process that has made the pair.
+        """
+        ours, theirs = socket.socketpair()
+        return cls(*await asyncio.open_unix_connection(sock=ours, limit=LINE_LIMIT), peer), theirs
+
     async def listen(self, on_event: Callable[[Message], None]) -> None:
         """Deliver answers and events until the process is gone; run this as a task."""
         try:
@@ -80,9 +87,9 @@ class Line:
                 if "event" in message:
                     on_event(message["event"])
                     continue
-                waiting = self._waiting.pop(message["n"], None)
+                waiting = self._waiting.get(message["n"])
                 if waiting is not None and not waiting.done():
-                    waiting.set_result(message)
+                    waiting.set_result(opened(message))
         except (ConnectionError, ValueError):
             pass  # Torn off in the middle of a line: the same as a closed connection.
         finally:
@@ -90,10 +97,10 @@ class Line:
             self._writer.close()
             for waiting in self._waiting.values():
                 if not waiting.done():
-                    waiting.set_result(_refusal(self._gone()))
+                    waiting.set_result(self._gone())
 
-    async def ask(self, what: str, *, within_s: float = ANSWER_S, **arguments: Any) -> Message:
-        """Ask and wait for the answer.
+    async def ask(self, what: str, *fds: int, within_s: float = ANSWER_S, **arguments: Any) -> Message:
+        """Ask and wait for the answer. The process gets a copy of each of the descriptors `fds`.
 
         Raises:
             DaemonUnreachable: the process is gone.
@@ -103,24 +110,33 @@ class Line:
         if self.lost.is_set():
             raise self._gone()
         number = next(self._numbers)
-        answer: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[Message | FarmError] = asyncio.get_running_loop().create_future()
         self._waiting[number] = answer
         try:
-            self._writer.write(json.dumps({"ask": what, "n": number, **arguments}).encode() + b"\n")
             async with asyncio.timeout(within_s):
+                self._send(request_line(what, number, arguments, len(fds)), fds)
                 await self._writer.drain()
                 message = await answer
         except TimeoutError as error:
-            cause = f"it did not answer within {within_s:.0f} s"
-            raise TimedOut(self._peer, cause, "If this goes on, see the daemon's log and restart farmd") from error
+            raise TimedOut(self._peer, f"it did not answer within {within_s:.0f} s", _IF_IT_GOES_ON) from error
+        except BlockingIOError as error:
+            raise TimedOut(self._peer, "it does not read its requests", _IF_IT_GOES_ON) from error
         except ConnectionError as error:
             raise self._gone() from error
         finally:
             self._waiting.pop(number, None)
-        if "error" in message:
-            code, subject, cause, next_step = message["error"]
-            raise error_of(code, subject, cause, next_step, message.get("accept", ""))
+        if isinstance(message, FarmError):
+            raise message
         return message
+
+    def _send(self, line: bytes, fds: Sequence[int]) -> None:
+        if fds and not self._writer.is_closing():
+            # asyncio cannot send descriptors. They go with the first byte, which must not overtake an earlier request.
+            if self._writer.transport.get_write_buffer_size():
+                raise BlockingIOError
+            with self._writer.get_extra_info("socket").dup() as sock:
+                line = line[socket.send_fds(sock, [line[:1]], fds) :]
+        self._writer.write(line)
 
     def close(self) -> None:
         """Hang up; the process goes on."""
@@ -171,7 +187,7 @@ class LineServer:
 
     def publish(self, event: Message) -> None:
         """Send an event to every caller; without any, keep it for the next one."""
-        line = json.dumps({"event": event}).encode() + b"\n"
+        line = event_line(event)
         if not self._callers:
             self._missed.append(line)
         for caller in self._callers:
@@ -205,27 +221,25 @@ class LineServer:
 
     async def _reply(self, writer: asyncio.StreamWriter, request: Message) -> None:
         """Send a plain answer now. An awaitable one is sent by a task, so that the caller can ask more meanwhile."""
+        answer: Message | Awaitable[Message] | FarmError
         try:
             answer = self._answer(request["ask"], request)
         except FarmError as error:
-            answer = _refusal(error)
+            answer = error
         if isawaitable(answer):
             task = asyncio.create_task(self._finish(writer, request["n"], answer))
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
         else:
-            writer.write(json.dumps({"n": request["n"], **answer}).encode() + b"\n")
+            writer.write(answer_line(request["n"], answer))
             await writer.drain()
 
     async def _finish(self, writer: asyncio.StreamWriter, number: int, answer: Awaitable[Message]) -> None:
+        message: Message | FarmError
         try:
             message = await answer
         except FarmError as error:
-            message = _refusal(error)
+            message = error
         except OSError as error:  # Without an answer the caller would wait in vain.
-            message = _refusal(KernelError("an order", str(error), "Mend that, then try again"))
-        writer.write(json.dumps({"n": number, **message}).encode() + b"\n")
-
-
-def _refusal(error: FarmError) -> Message:
-    return {"error": [error.code, error.subject, error.cause, error.next_step], "accept": error.accept}
+            message = KernelError("an order", str(error), "Mend that, then try again")
+        writer.write(answer_line(number, message))

@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from farmd.base.errors import FarmError, Refused
-from farmd.base.line import Line, Message
+from farmd.base.line import Line
+from farmd.base.lineformat import Message
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.protocol.binary import read_roll

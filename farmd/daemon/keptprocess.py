@@ -13,7 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
-from farmd.base.line import Line, Message
+from farmd.base.line import Line
+from farmd.base.lineformat import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.host.processes import state_of

@@ -21,7 +21,7 @@ from starlette.requests import Request
 
 from farmd.base.durable import sync_folder
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut, error_of
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body

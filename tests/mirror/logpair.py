@@ -99,7 +99,7 @@ class LogPair:
         self.begin_fail_back(their_log=their_log)
         ended = self.primary.wait_for_any("resync-ended", "resync-failed")
         self.pair.secondary.wait_for("passed")
-        assert ended["event"] == "resync-ended", ended["text"]
+        assert ended["type"] == "resync-ended", ended["text"]
         return ended
 
     def settled(self) -> None:

@@ -16,8 +16,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from farmd.base.errors import FarmError
+from farmd.base.lineformat import opened, request_line
 from farmd.mirror.activitylog import journalfile
-from farmd.mirror.node.background import MESSAGE_BYTES
 
 DEADLINE_S = 60.0
 MIRROR = bytes(range(16))
@@ -25,14 +26,14 @@ _HERE = str(Path(__file__).parents[2])
 
 
 class EngineError(Exception):
-    """What the engine answered instead of `ok`."""
+    """What the engine answered instead of a result."""
 
 
 class EngineProcess:
     """`python -m farmd.mirror.node.worker`, or another such module, and our end of its control socket."""
 
     def __init__(self, *inherited: int, module: str = "farmd.mirror.node.worker") -> None:
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        ours, theirs = socket.socketpair()
         with theirs:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", module, "--control", str(theirs.fileno())],
@@ -41,30 +42,31 @@ class EngineProcess:
             )
         self.control = ours
         self.events: list[dict[str, Any]] = []
-        self._last = 0
+        self._last, self._unread = 0, b""
 
     def _read(self, timeout_s: float) -> dict[str, Any] | None:
-        if not select.select([self.control], [], [], timeout_s)[0]:
-            return None
-        data = self.control.recv(MESSAGE_BYTES)
-        if not data:
-            raise EngineError("the engine is gone")
-        message: dict[str, Any] = json.loads(data)
+        while b"\n" not in self._unread:
+            if not select.select([self.control], [], [], timeout_s)[0]:
+                return None
+            if not (data := self.control.recv(1 << 16)):
+                raise EngineError("the engine is gone")
+            self._unread += data
+        line, _, self._unread = self._unread.partition(b"\n")
+        message: dict[str, Any] = json.loads(line)
         return message
 
     def do(self, verb: str, *fds: int, **order: Any) -> dict[str, Any]:
         """One order and its answer; events that come meanwhile are kept."""
         self._last += 1
-        message = json.dumps({"id": self._last, "do": verb} | order).encode()
-        socket.send_fds(self.control, [message], list(fds))
+        socket.send_fds(self.control, [request_line(verb, self._last, order, len(fds))], list(fds))
         end = time.monotonic() + DEADLINE_S
         while (left := end - time.monotonic()) > 0:
             answer = self._read(left)
             if answer is not None and "event" in answer:
-                self.events.append(answer)
-            elif answer is not None and answer["id"] == self._last:
-                if "error" in answer:
-                    raise EngineError(answer["error"]["text"])
+                self.events.append(answer["event"])
+            elif answer is not None and answer["n"] == self._last:
+                if isinstance(refusal := opened(answer), FarmError):
+                    raise EngineError(str(refusal))
                 return answer
         raise EngineError(f"no answer to {verb}")
 
@@ -77,12 +79,12 @@ class EngineProcess:
         end = time.monotonic() + timeout_s
         while True:
             for index, each in enumerate(self.events):
-                if each["event"] in names:
+                if each["type"] in names:
                     return self.events.pop(index)
             message = self._read(max(0.0, end - time.monotonic()))
             if message is None:
                 raise EngineError(f"no event {names} within {timeout_s} s; had {self.events[-5:]}")
-            self.events.append(message)
+            self.events.append(message["event"])
 
     def kill(self) -> None:
         """As a crash would end it."""

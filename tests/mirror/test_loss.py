@@ -312,7 +312,7 @@ def test_a_primary_that_ends_by_force_still_hands_over() -> None:
             file.write(b"before")
             pair.primary.do("unmount", keep=True, force=True)
             pair.primary.do("checkpoint")
-            assert pair.primary.wait_for_any("checkpoint", "checkpoint-failed") == {"event": "checkpoint"}
+            assert pair.primary.wait_for_any("checkpoint", "checkpoint-failed") == {"type": "checkpoint"}
             with pytest.raises(OSError, match="not connected"):
                 file.write(b"after")
         assert (pair.copy / "open").read_bytes() == b"before"

@@ -49,7 +49,7 @@ def test_arguments_that_no_file_can_have_are_refused_as_by_a_plain_directory(see
     with disk(tmp_path, 256) as folder, Pair(folder) as pair:
         pair.join()
         compare_with_plain(pair, seed, OPERATIONS, wild=True)
-        assert [event for event in pair.primary.events if event["event"] == "lost"] == []
+        assert [event for event in pair.primary.events if event["type"] == "lost"] == []
 
 
 def test_a_copy_with_any_ends_goes_as_on_a_plain_directory(tmp_path: Path) -> None:
@@ -70,7 +70,7 @@ def test_a_copy_with_any_ends_goes_as_on_a_plain_directory(tmp_path: Path) -> No
 
         assert differences(plain, pair.mount, times=False) == []
         assert differences(pair.backing, pair.copy) == []
-        assert [event for event in pair.primary.events if event["event"] == "lost"] == []
+        assert [event for event in pair.primary.events if event["type"] == "lost"] == []
 
 
 @pytest.mark.parametrize("joined", [False, True])
@@ -245,7 +245,7 @@ def test_what_is_excluded_stays_here() -> None:
         subprocess.run(["mv", pair.mount / "cache/x", pair.mount / "x"], check=True)
         pair.settle()
 
-        assert [event for event in pair.primary.events if event["event"] == "lost"] == []
+        assert [event for event in pair.primary.events if event["type"] == "lost"] == []
         there = sorted(str(path.relative_to(pair.copy)) for path in pair.copy.rglob("*"))
         assert there == ["cache", "kept", "logs", "logs/new", "logs/new/z", "x"]
 

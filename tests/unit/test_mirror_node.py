@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import socket
 import subprocess
 from collections.abc import Callable
@@ -16,7 +18,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import KernelError
-from farmd.base.line import Message
+from farmd.base.handles import scoped
+from farmd.base.line import Line
+from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.mirror.connection.control import KIND, Control
 from farmd.mirror.connection.peer import MirrorPeer
@@ -30,6 +34,7 @@ from farmd.mirror.node.disk import RECORDS, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
+from farmd.mirror.node.worker import Worker
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
 from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, SendToPeer
 from farmd.mirror.protocol.core import MirrorCore
@@ -134,16 +139,64 @@ def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(mes
 
 def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
     async def check() -> None:
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        ours.setblocking(False)
+        line, theirs = await Line.pair("the mirror's data path")
         with theirs:
-            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), ours)
+            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
             asked = asyncio.create_task(child.do("stats"))
             await asyncio.sleep(0)
             await child.end()
-            with pytest.raises(KernelError, match="stats was not answered") as refused:
+            with pytest.raises(KernelError, match="stats failed: its process ended") as refused:
                 await asyncio.wait_for(asked, 10)
             assert refused.value.next_step == "See `journalctl -u 'farm-mirror@*'`"
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("said", [b"[", b"7", b'{"n": []}', b'{"n": 1, "error": 7}', b'{"event": 7}', b"[" * 9999])
+def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes) -> None:
+    """A peer may have taken it over."""
+
+    async def check() -> None:
+        line, theirs = await Line.pair("the mirror's data path")
+        with theirs:
+            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
+            heard: list[str] = []
+            child.on_event = lambda event: heard.append(event["type"])
+            asked = asyncio.create_task(child.do("stats"))
+            await asyncio.sleep(0)
+            theirs.sendall(said + b"\n")
+            with pytest.raises(KernelError, match="its process ended"):
+                await asyncio.wait_for(asked, 10)
+            assert heard == ["gone"]
+            await child.end()
+
+    asyncio.run(check())
+
+
+def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once() -> None:
+    def sizes(_: Message, fds: list[int]) -> Message:
+        return {"sizes": [os.fstat(fd).st_size for fd in fds]}
+
+    async def check() -> None:
+        line, theirs = await Line.pair("the mirror's data path")
+        listening = asyncio.create_task(line.listen(print))
+        wanted = [[], [0], [], [1, 2], [3], []]
+        with theirs, contextlib.ExitStack() as stack:
+            files = [stack.enter_context(scoped(os.memfd_create("sized"))) for _ in range(4)]
+            for size, fd in enumerate(files):
+                os.ftruncate(fd, size)
+            asked = asyncio.gather(
+                *(line.ask("sizes", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
+            )
+            await asyncio.sleep(0)  # All are sent before the child reads the first.
+            worker = Worker(theirs)
+            worker._orders = {"sizes": sizes}
+            working = asyncio.create_task(asyncio.to_thread(worker.run))
+            try:
+                assert [answer["sizes"] for answer in await asked] == wanted
+            finally:
+                line.close()
+                await asyncio.gather(working, listening)
 
     asyncio.run(check())
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.servicemanager import tell_systemd
 from farmd.cluster.protocol.handover import Handover
 

@@ -9,7 +9,7 @@ import json
 import struct
 from collections.abc import Callable
 
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 
 _LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024

@@ -18,7 +18,7 @@ from enum import IntEnum
 
 from farmd.base.accepting import Acceptor
 from farmd.base.errors import PeerError
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig, address
 from farmd.mirror.connection.control import KIND, MAX_BYTES, Control

@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import load
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import arbiters

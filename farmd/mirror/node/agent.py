@@ -29,7 +29,7 @@ from typing import Any
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, TimedOut, reason
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer

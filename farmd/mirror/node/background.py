@@ -6,13 +6,8 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any
 
-MESSAGE_BYTES = 192 * 1024
-"""An order, an answer or an event has at most this many bytes."""
-
-Message = dict[str, Any]
-"""The same type as in `farmd.base.line`. Importing that module would load asyncio into each child process."""
+from farmd.base.lineformat import Message
 
 
 class Background:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.covers import backing

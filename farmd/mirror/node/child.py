@@ -1,35 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts a child process of the agent (`farmd.mirror.node.worker`) and talks to it over a socket."""
+"""Starts a child process of the agent (`farmd.mirror.node.worker`) and gives it orders."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
+import logging
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Callable
 from typing import Any
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut
+from farmd.base.line import Line
+from farmd.base.lineformat import Message
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
-from farmd.mirror.node.background import MESSAGE_BYTES, Message
 
 ANSWER_S = 30.0
 END_S = 5.0
 """Seconds that a child has to end by itself, before it is killed."""
+_NAME = "the mirror's data path"
+_log = logging.getLogger(__name__)
 
 
 class ChildProcess:
-    """One child process. `do` gives it an order. `on_event` gets its events; the last one is {"event": "gone"}."""
+    """One child process. `do` gives it an order. `on_event` gets its events; the last one is {"type": "gone"}."""
 
-    def __init__(self, process: subprocess.Popen[bytes], control: socket.socket) -> None:
-        self._process, self._control = process, control
-        self._waiting: dict[int, asyncio.Future[Message]] = {}
-        self._number = 0
+    def __init__(self, process: subprocess.Popen[bytes], line: Line) -> None:
+        self._process, self._line = process, line
         self.on_event: Callable[[Message], None] = lambda _: None
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
@@ -42,11 +42,14 @@ class ChildProcess:
 
         Each child gets a PID namespace of its own: it may be confined later, and a running process cannot enter one.
         """
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        ours.setblocking(False)
+        line, theirs = await Line.pair(_NAME)
         with theirs:
             command = [sys.executable, "-P", "-m", "farmd.mirror.node.worker", "--control", str(theirs.fileno())]
-            return cls(start_in_pid_namespace(command, [theirs.fileno(), *inherited]), ours)
+            try:
+                return cls(start_in_pid_namespace(command, [theirs.fileno(), *inherited]), line)
+            except BaseException:
+                line.close()
+                raise
 
     @property
     def pid(self) -> int:
@@ -63,27 +66,19 @@ class ChildProcess:
 
         Raises KernelError if the child refuses, is gone, or does not answer within ANSWER_S seconds.
         """
-        self._number += 1
-        number = self._number
-        answered = self._waiting[number] = asyncio.get_running_loop().create_future()
-        data = json.dumps({"id": number, "do": verb} | order).encode()
         try:
-            socket.send_fds(self._control, [data], list(fds))
-            async with asyncio.timeout(ANSWER_S):
-                answer: Message = await answered
-        except (OSError, TimeoutError) as error:
-            raise KernelError("the mirror's data path", f"{verb} was not answered ({error!r})", SEE_LOG) from error
-        finally:
-            self._waiting.pop(number, None)
-        if "error" in answer:
-            raise KernelError("the mirror's data path", answer["error"]["text"], SEE_LOG)
-        return answer
+            return await self._line.ask(verb, *fds, within_s=ANSWER_S, **order)
+        except (DaemonUnreachable, TimedOut) as error:
+            raise KernelError(_NAME, f"{verb} failed: {error.cause}", SEE_LOG) from error
+        except FarmError as error:
+            raise KernelError(error.subject, error.cause, error.next_step) from error
+        except OSError as error:  # The kernel refuses to pass a descriptor.
+            raise KernelError(_NAME, f"{verb} failed: {error}", SEE_LOG) from error
 
     async def end(self) -> None:
         """End the child and wait until it is gone. After that it cannot write to the disk any more."""
-        self._control.close()
+        self._line.close()
         self._reader.cancel()
-        self._fail_orders()
         try:
             async with asyncio.timeout(END_S):
                 await self._reaped.wait()
@@ -99,27 +94,11 @@ class ChildProcess:
         self._reaped.set()
 
     async def _read(self) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                data = await loop.sock_recv(self._control, MESSAGE_BYTES)
-            except OSError:
-                data = b""
-            if not data:
-                break
-            message = json.loads(data)
-            if "event" in message:
-                self.on_event(message)
-            elif (answered := self._waiting.get(message["id"])) is not None and not answered.done():
-                answered.set_result(message)
-        self._fail_orders()
-        self.on_event({"event": "gone"})
-
-    def _fail_orders(self) -> None:
-        """Fail all orders that wait for an answer: the child will not answer any more."""
-        for answered in self._waiting.values():
-            if not answered.done():
-                answered.set_exception(ConnectionResetError("the process is gone"))
+        try:
+            await self._line.listen(lambda event: self.on_event(event))  # The owner sets `on_event` later.
+        except Exception:  # A child that a peer has taken over may send anything.
+            _log.exception("%s sent a message that the agent cannot use", _NAME)
+        self.on_event({"type": "gone"})
 
 
 class SpareChild:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.handles import scoped
+from farmd.base.lineformat import Message
 from farmd.mirror.activitylog.inodepaths import names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.connection.keys import Keys
@@ -28,7 +29,7 @@ from farmd.mirror.datapath.filesystem import (
     Tls,
 )
 from farmd.mirror.datapath.native import excludes
-from farmd.mirror.node.background import Background, Message
+from farmd.mirror.node.background import Background
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.resync.frames import FrameSocket, LogWrong
 from farmd.mirror.resync.logresync import LogResync, LogResyncResult
@@ -103,7 +104,7 @@ class Mounting:
                 Path(log["path"]),
                 bytes.fromhex(log["mirror"]),
                 tell=self._tell,
-                failed=lambda why: self._send({"event": "log-failed", "text": why}),
+                failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 logs_unsynced=bool(log.get("covers_unsynced")),
             )
         except BaseException:
@@ -112,7 +113,7 @@ class Mounting:
             raise
 
     def _tell(self, event: DataEvent) -> None:
-        self._send({"event": event.kind.value, "code": event.code, "text": event.text})
+        self._send({"type": event.kind.value, "code": event.code, "text": event.text})
 
     def _attach(self, order: Message, fds: list[int]) -> None:
         self._find_names()
@@ -169,9 +170,9 @@ class Mounting:
     def _run_checkpoint(self, keeper: LogKeeper) -> None:
         try:
             keeper.checkpoint()
-            self._send({"event": "checkpoint"})
+            self._send({"type": "checkpoint"})
         except FarmError as error:
-            self._send({"event": "checkpoint-failed", "text": str(error)})
+            self._send({"type": "checkpoint-failed", "text": str(error)})
 
     def _run_resync(self, order: Message, sock: socket.socket, stream: int) -> Message:
         tls = order.get("tls") or {}
@@ -182,9 +183,9 @@ class Mounting:
                 secured(sock, keys, tls.get("peer_name", ""), server=False) as plain,
                 contextlib.closing(FrameSocket(plain)) as self._link,
             ):
-                return {"event": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
+                return {"type": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
         except (OSError, ValueError, FarmError) as error:
-            return {"event": "resync-failed", "text": str(error), "log_is_wrong": isinstance(error, LogWrong)}
+            return {"type": "resync-failed", "text": str(error), "log_is_wrong": isinstance(error, LogWrong)}
         finally:
             self._link = None
 

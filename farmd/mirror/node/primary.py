@@ -13,7 +13,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.handles import through
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, directories
@@ -363,7 +363,7 @@ class PrimarySide:
     async def _end(self) -> None:
         child, self._child = self._child, None
         self._mounted = self._paired = False
-        self._ended({"event": "resync-failed", "text": "the directory was unmounted"})
+        self._ended({"type": "resync-failed", "text": "the directory was unmounted"})
         if child is not None:
             await child.end()
         directories.clear(self._config, self._folder)
@@ -375,7 +375,7 @@ class PrimarySide:
 
     def _ended(self, event: Message) -> None:
         """A checkpoint or a resync has ended, or failed with a `text`."""
-        what = event["event"].partition("-")[0]
+        what = event["type"].partition("-")[0]
         ended = self._begun.get(what)
         if ended is None or ended.done():
             return
@@ -388,7 +388,7 @@ class PrimarySide:
     def _on_event(self, child: ChildProcess, event: Message) -> None:
         if child is not self._child:
             return
-        match event["event"]:
+        match event["type"]:
             case "lost" if event.get("text") != _ENDED_HERE:
                 self._paired = False
                 self._peer.drop(event.get("text") or "the stream ended")

@@ -28,12 +28,13 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.handles import scoped
+from farmd.base.lineformat import Message
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
 from farmd.mirror.datapath.native import pause_received, written_pieces
-from farmd.mirror.node.background import Background, Message
+from farmd.mirror.node.background import Background
 from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
 from farmd.mirror.resync.frames import FrameSocket
@@ -103,11 +104,11 @@ class Receiving:
         done = threading.Event()
         teller = threading.Thread(target=self._report_progress, args=(checksum_pass, order["token"], done))
         teller.start()
-        passed = {"event": "passed", "token": order["token"]}
+        passed = {"type": "passed", "token": order["token"]}
         try:
             counters = checksum_pass.run(sock, source=False, keys=_keys(order), peer=order["peer"])
             for found in findings_in_parts(checksum_pass):
-                self._send({"event": "found", "token": order["token"], "findings": found})
+                self._send({"type": "found", "token": order["token"], "findings": found})
             return passed | {"progress": asdict(counters), "more": checksum_pass.more}
         except (FarmError, OSError) as error:
             return passed | {"error": str(error)}
@@ -117,7 +118,7 @@ class Receiving:
 
     def _report_progress(self, checksum_pass: ChecksumPass, token: int, done: threading.Event) -> None:
         while not done.wait(_TELL_S):
-            self._send({"event": "progress", "token": token, "progress": asdict(checksum_pass.progress())})
+            self._send({"type": "progress", "token": token, "progress": asdict(checksum_pass.progress())})
 
     def _pace_pass(self, order: Message, _: list[int]) -> None:
         if self._checksum_pass is not None:
@@ -133,7 +134,7 @@ class Receiving:
         self._resync = connection
 
     def _run_resync(self, connection: socket.socket, bitmap: Message, order: Message) -> Message:
-        passed = {"event": "passed", "token": order["token"]}
+        passed = {"type": "passed", "token": order["token"]}
         try:
             with (
                 secured(connection.dup(), _keys(order), order["peer"], server=True) as plain,
@@ -161,9 +162,9 @@ class Receiving:
                     excluded=order.get("excluded", ()),
                     tls=Tls(fd, server=True, **order["tls"]) if order.get("tls") else None,
                 )
-            return {"event": "ended", "code": code, "text": text}
+            return {"type": "ended", "code": code, "text": text}
         except FarmError as error:
-            return {"event": "ended", "code": -1, "text": str(error)}
+            return {"type": "ended", "code": -1, "text": str(error)}
 
 
 def _keys(order: Message) -> Keys | None:

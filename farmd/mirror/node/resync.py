@@ -23,7 +23,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.base.handles import through
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name

@@ -29,7 +29,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.handles import through
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
@@ -325,14 +325,14 @@ class SecondarySide:
         await child.end()
 
     def _on_event(self, child: ChildProcess, event: Message) -> None:
-        match event["event"]:
+        match event["type"]:
             case "progress":
                 self.progress = PassProgress.read(event["progress"])
                 self._say({KIND: "progress", "token": event["token"], "progress": event["progress"]})
             case "found":
                 self._say({KIND: "found", "token": event["token"], "findings": event["findings"]})
             case "passed" if event["token"] in self._outcomes and not self._outcomes[event["token"]].done():
-                result = {name: event[name] for name in event.keys() - {"event", "token"}}
+                result = {name: event[name] for name in event.keys() - {"type", "token"}}
                 self._outcomes[event["token"]].set_result(result)
             case "ended" | "gone" if child is self._child:
                 self._end_outcomes("the receiving process ended")

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from farmd.base.line import Message
+from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.node.resync import Resync
 from farmd.mirror.resync.pace import Controller, Pace

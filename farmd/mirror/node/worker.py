@@ -4,10 +4,9 @@
 A child does one of two jobs: it mounts the directory (`mounting`), or it is confined and receives (`receiving`). So a
 process that can mount never handles what a peer sent.
 
-FD is one end of a SOCK_SEQPACKET pair; the agent has the other end. Each message is one JSON object. The agent sends
-orders, `{"id": 1, "do": "attach", ...}`, some with descriptors. The answer is `{"id": 1, "ok": true, ...}` or `{"id":
-1, "error": {...}}`. The child also reports events: `{"event": "lost", ...}`. If the agent closes its end, the child
-unmounts by force and exits.
+FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
+`farmd.base.lineformat`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and
+exits.
 
 An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So orders and
 events only grow: no field goes away or changes its meaning, and a new one has a default.
@@ -25,16 +24,21 @@ import socket
 import sys
 import threading
 import traceback
+from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, KernelError
+from farmd.base.lineformat import Message, answer_line, event_line
+from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.datapath.native import library
-from farmd.mirror.node.background import MESSAGE_BYTES, Message
 from farmd.mirror.node.mounting import Mounting
 from farmd.mirror.node.receiving import Receiving
 
 _PR_SET_IO_FLUSHER = 57
+_READ_BYTES = 1 << 16
+_MOST_FDS = 4
+"""No order brings more descriptors."""
 
 
 class Worker:
@@ -42,40 +46,50 @@ class Worker:
 
     def __init__(self, control: socket.socket) -> None:
         self._control, self._lock = control, threading.Lock()
-        self._mounting, self._receiving = Mounting(self._send), Receiving(self._send)
+        self._mounting, self._receiving = Mounting(self._report), Receiving(self._report)
         self._orders = self._mounting.orders | self._receiving.orders
 
     def run(self) -> None:
         """Carry out orders until the agent is gone."""
-        while self._carry_out_one():
-            pass
+        for order, fds in self._read_orders():
+            self._send(answer_line(order["n"], self._carry_out(order, fds)))
         self._mounting.stop()
         self._receiving.stop()
 
-    def _carry_out_one(self) -> bool:
-        """False: the agent is gone."""
+    def _read_orders(self) -> Iterator[tuple[Message, list[int]]]:
+        """Each order with its descriptors. They arrive with its first byte, so never after the order."""
+        unread, fds = b"", list[int]()
+        while True:
+            try:
+                data, more_fds, _, _ = socket.recv_fds(self._control, _READ_BYTES, _MOST_FDS)
+            except ConnectionResetError:  # the agent is gone and left events unread
+                return
+            if not data:
+                return
+            fds += more_fds
+            *lines, unread = (unread + data).split(b"\n")
+            for order in map(json.loads, lines):
+                count = order.get("fds", 0)
+                own, fds = fds[:count], fds[count:]
+                yield order, own
+
+    def _carry_out(self, order: Message, fds: list[int]) -> Message | FarmError:
         try:
-            data, fds, _, _ = socket.recv_fds(self._control, MESSAGE_BYTES, 4)
-        except ConnectionResetError:  # the agent is gone and left events unread
-            return False
-        if not data:
-            return False
-        order = json.loads(data)
-        try:
-            answer: Message = {"ok": True} | (self._orders[order["do"]](order, fds) or {})
+            return self._orders[order["ask"]](order, fds) or {}
         except FarmError as error:
-            answer = {"error": {"text": str(error)}}
+            return error
         except (KeyError, ValueError, OSError) as error:
-            answer = {"error": {"text": f"{order.get('do')}: {error!r}"}}
+            return KernelError("the mirror's data path", f"{order['ask']} failed: {error!r}", SEE_LOG)
         finally:
             for fd in fds:
                 os.close(fd)
-        self._send({"id": order.get("id")} | answer)
-        return True
 
-    def _send(self, message: Message) -> None:
+    def _report(self, event: Message) -> None:
+        self._send(event_line(event))
+
+    def _send(self, line: bytes) -> None:
         with self._lock, contextlib.suppress(BrokenPipeError, ConnectionResetError):
-            self._control.sendall(json.dumps(message).encode())
+            self._control.sendall(line)
 
 
 def _protect_process() -> None:
