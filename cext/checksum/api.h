@@ -51,25 +51,25 @@ struct checksum_options {
 
 // The engine writes this while it runs, and others may read it at any time. The caller sets `stop` and both limits.
 struct checksum_progress {
-	uint32_t stop;	       // not 0: the run ends soon
-	uint32_t phase;	       // 0 greeting, 1 comparing directories, 2 contents, 3 making durable, 4 done
-	uint64_t rate_bytes_s; // limit for contents that the source sends; 0: none
-	uint64_t read_bytes_s; // limit for contents that this side reads; 0: none
-	uint64_t files_seen;   // names looked at
-	uint64_t bytes_hashed;
-	uint64_t bytes_compared; // of the files whose contents both sides compared block by block
-	uint64_t bytes_to_compare;
-	uint64_t files_differing; // names for which the report has a difference
-	uint64_t bytes_differing; // contents that the source sends, or would send
-	uint64_t bytes_sent;	  // on the connection, with all overhead
+	uint32_t stop;		   // not 0: the run ends soon
+	uint32_t phase;		   // 0 greeting, 1 comparing directories, 2 contents, 3 making durable, 4 done
+	uint64_t rate_bytes_s;	   // limit for contents that the source sends; 0: none
+	uint64_t read_bytes_s;	   // limit for contents that this side reads; 0: none
+	uint64_t files_seen;	   // names looked at
+	uint64_t bytes_hashed;	   // contents that this side has read and hashed
+	uint64_t bytes_compared;   // of the files whose contents both sides compared block by block
+	uint64_t bytes_to_compare; // the sizes of those files, as far as they are known yet
+	uint64_t files_differing;  // names for which the report has a difference
+	uint64_t bytes_differing;  // contents that the source sends, or would send
+	uint64_t bytes_sent;	   // on the connection, with all overhead
 	uint64_t bytes_received;
-	uint64_t dirs_differing;
-	uint64_t dirs_listed;
-	uint64_t dirs_done;
-	uint64_t files_changing;
-	uint64_t errors;   // things that could not be read: the target is not equal
-	uint64_t probe_ns; // CHECKSUM_DIFF: how long the probe took
-	uint64_t recorded; // names that this run has added to the memo
+	uint64_t dirs_differing; // directories whose lists the target must ask for
+	uint64_t dirs_listed;	 // directories whose lists the target has worked through
+	uint64_t dirs_done;	 // directories whose files are compared, too
+	uint64_t files_changing; // names reported as CHECKSUM_CHANGING
+	uint64_t errors;	 // things that could not be read: the target is not equal
+	uint64_t probe_ns;	 // CHECKSUM_DIFF: how long the probe took
+	uint64_t recorded;	 // names that this run has added to the memo
 };
 
 struct checksum_error {

@@ -97,7 +97,8 @@ static int drop_bad_end(const struct file_job *job, uint64_t offset)
 	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;
 }
 
-// Gives the file the source's size. The comparison that follows finds what was dropped for that.
+// Gives the file the source's size. If drop_bad_end() must drop the last block for that, the comparison that follows
+// finds that the block differs.
 static int resize(const struct file_job *job, uint64_t old_size)
 {
 	uint64_t kept = old_size < job->meta.size ? old_size : job->meta.size;
@@ -139,7 +140,8 @@ static int job_open(struct target *target, struct file_job *job)
 	return 0;
 }
 
-// Takes the next part of the file. If it is a hole here, no digests are sent: the source answers with its data there.
+// Takes the next part of the file. If the target has a hole there, it sends no digests, and the source answers with all
+// data that it has in that part.
 static void next_part(struct file_job *job, struct slot *slot)
 {
 	uint64_t left = job->meta.size - job->at;

@@ -106,7 +106,7 @@ static struct link_name *other_name(struct target *target, struct listing *listi
 	return first;
 }
 
-// For a name that stands for the same type of thing on both sides.
+// Compares contents and metadata of a name that has the same file type on both sides.
 static int judge_contents(struct target *target, struct listing *listing, const struct entry_message *wanted,
 			  struct verdict *verdict)
 {
@@ -123,7 +123,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 		if (same_data < 0 || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
 			if (errno != ENOENT)
 				return target_fail(target, errno, "reading", listing->folder->path, mine->name);
-			verdict->there = 0; // deleted since this side was listed: a comparison looks at it again
+			verdict->there = 0; // it was deleted after judge() had found it
 			verdict->is = NAME_NEW;
 			verdict->finding = CHECKSUM_MISSING;
 			return 0;

@@ -12,7 +12,7 @@ struct link_path {
 };
 
 struct link_name {
-	uint64_t source, target; // inode numbers; target 0: there is none (a comparison)
+	uint64_t source, target; // inode numbers; target 0: a comparison has found no copy
 	char *path;		 // the name that was seen first
 	struct link_path *alike; // in a comparison: names without a difference so far
 	int reported;		 // a difference was reported for some name of this inode

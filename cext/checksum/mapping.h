@@ -22,7 +22,8 @@ struct mapping {
 // handler. If this handler is not installed, or other code has replaced it, mapping_open() maps nothing.
 void mapping_guard(void);
 // Maps [offset, offset + length) of a file for this thread; `offset` must begin a page. NULL if the part is short, or
-// not all of it is in the page cache: to read from the disk pread() is faster.
+// not all of it is in the page cache: to read from the disk pread() is faster. Always NULL before Linux 6.5, which
+// cannot tell what is cached.
 struct mapping *mapping_open(int fd, uint64_t offset, size_t length);
 // Does not change errno.
 void mapping_close(struct mapping *mapping);

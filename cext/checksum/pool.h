@@ -22,7 +22,7 @@ struct scratch {
 typedef void (*pool_work)(void *context, void *item, struct scratch *scratch);
 
 struct pool;
-struct seat {
+struct seat { // one thread of a pool
 	struct pool *pool;
 	pthread_t thread;
 	struct scratch scratch;

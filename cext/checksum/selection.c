@@ -4,7 +4,7 @@
 #include "selection.h"
 #include "tree.h"
 
-// This hash needs no secret: the caller made the list, so no attacker chooses its paths.
+// This hash needs no secret: a path with the same hash as a listed one is only compared, too.
 static struct digest key_of(const char *path, size_t length)
 {
 	XXH128_hash_t hash = XXH3_128bits(path, length);

@@ -204,7 +204,7 @@ static int compare_folders(struct target *target, const struct digest theirs[2])
 	AUTO_BUFFER body = {0};
 
 	target->run.progress->phase = 1;
-	// Our memo is begun first: the attempt's number must be on this disk before the source uses it.
+	// The target begins its memo first: the attempt's number must be in that file before the source uses it.
 	if (make_plan(target, theirs, &plan) || memo_begin(&target->memo, &plan, 0))
 		return -1;
 	put_u8(&body, (uint8_t)target->run.options->reads);

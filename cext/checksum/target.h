@@ -38,8 +38,8 @@ struct file_job {
 	uint64_t inode;	 // of the target's file
 	uint64_t at;	 // the next byte to ask for
 	uint64_t differing;
-	uint32_t asked; // requests under way
-	int moved, other_size;
+	uint32_t asked;	       // requests under way
+	int moved, other_size; // the file changed or vanished meanwhile; the two sizes differed
 	char name[];
 };
 
@@ -68,9 +68,9 @@ struct target {
 	struct memo memo;
 	struct channel channel;
 	struct pool scanners, hashers;
-	struct scratch scratch; // of the thread that talks to the source
-	pthread_mutex_t lock;	// guards `todo`
-	struct todo todo, again;
+	struct scratch scratch;	 // of the thread that talks to the source
+	pthread_mutex_t lock;	 // guards `todo`
+	struct todo todo, again; // to be listed in this round; in the next round
 	unsigned int round;
 	struct hashset made;		   // directories that this run made; their metadata are not reported
 	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number

@@ -65,7 +65,7 @@ static int read_one(const char *path, int follow, const char *name, struct buffe
 int xattrs_read(int fd, const char *name, struct buffer *to)
 {
 	char names[LIST_MAX], path[sizeof(struct proc_path) + NAME_ROOM];
-	// Without a name `fd` mostly is an open regular file without attributes: one call tells.
+	// Without `name`, `fd` is usually an open regular file that has no attributes. Then this one call is enough.
 	ssize_t length = name ? -1 : flistxattr(fd, names, LIST_MAX);
 
 	to->used = 0;

@@ -27,7 +27,7 @@ enum mirror_event_kind {
 	// events.
 	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to zones
 	MIRROR_EVENT_INODE,	       // attributes of `handle`
-	MIRROR_EVENT_NAMES,	       // entries of the directory `handle`
+	MIRROR_EVENT_NAMES,	       // names in the directory `handle`, and its files up to 1 MiB
 	MIRROR_EVENT_OVERFLOW,	       // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,       // everything that events up to `offset` named is on both disks
 	MIRROR_EVENT_WHOLE,	       // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
@@ -60,23 +60,23 @@ struct mirror_event {
 
 struct mirror_config {
 	int backing;		 // directory fd, opened before the mount; or what mirror_compose gave
-	const char *mount_point; // where applications see it; may be the same path
+	const char *mount_point; // applications see it through bind mounts, which Python makes
 	const char *excluded;	 // patterns not replicated, one a line (exclude.h)
 	int workers;
 	int ack;	    // enum mirror_ack
 	int state;	    // enum mirror_state at the start: alone or undecided
 	uint32_t peer_ms;   // the peer is lost after this silence, or if its disk is busy three times as long
-	uint64_t lag_bytes; // while more than this is unacknowledged, every operation waits
+	uint64_t lag_bytes; // while more than this is unacknowledged, every change waits
 };
 
 struct mirror_stats {
 	int state;
-	uint64_t requests;  // of the kernel
-	uint64_t lag_bytes; // sent to the peer, and not applied there yet
-	uint64_t lag_frames;
-	uint64_t waiting;  // operations that wait for the peer
-	uint64_t stalls;   // how often changes waited long for the disk of a peer that was alive
-	uint64_t write_us; // moving averages: how long changes, and syncs, took until they were answered
+	uint64_t requests;   // of the kernel
+	uint64_t lag_bytes;  // sent to the peer, and not applied there yet
+	uint64_t lag_frames; // the same in frames
+	uint64_t waiting;    // operations that wait for the peer
+	uint64_t stalls;     // how often changes waited long for the disk of a peer that was alive
+	uint64_t write_us;   // moving averages: how long changes, and syncs, took until they were answered
 	uint64_t sync_us;
 };
 
@@ -94,6 +94,7 @@ struct mirror_tls_config {
 
 // Whether the entry at `path` below the directory, or a directory above the entry, is excluded.
 int mirror_excludes(const char *patterns, const char *path);
+// Mounts the file system and starts its threads. On failure NULL, and a sentence in `error`.
 struct mirror *mirror_start(const struct mirror_config *config, char *error, int error_size);
 // Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. Then mirror_free() must follow.
 int mirror_stop(struct mirror *fs, int force);

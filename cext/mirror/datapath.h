@@ -139,7 +139,7 @@ struct mirror {
 	// thread holds it for writing.
 	pthread_rwlock_t changes_lock;
 
-	pthread_mutex_t stream_lock; // guards all fields below
+	pthread_mutex_t stream_lock; // guards the fields below, except the atomics, `ack_*` and `events`
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;
 	bool frozen; // no change begins: see mirror_freeze
 	int state, ack;
@@ -225,7 +225,7 @@ struct change {
 	uint64_t checkpoint;
 };
 void stream_change(struct mirror *fs, struct change *change);
-// Whether the peer lacks this file: it had no name when the session began, so it was not copied.
+// Whether the peer lacks this file: it had no name when the session began, so the resync did not copy it.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
 // The rest with stream_lock held.
 void stream_change_locked(struct mirror *fs, struct change *change);

@@ -32,7 +32,7 @@ static bool ask(struct mirror *fs, struct inode *parent, const char *name,
 {
 	char path[EXCLUDE_PATH_ROOM];
 
-	// Of a path that does not fit, the name alone is matched.
+	// If the path is too long for the buffer, only `name` is matched against the patterns.
 	if (!*fs->patterns)
 		return false;
 	return about(fs->patterns, path_of(fs, parent, name, path, sizeof(path)) ? path : name);

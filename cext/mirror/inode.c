@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Operations on inodes: each is one system call, in the form that takes every kind of descriptor.
+// Operations on inodes. Where a system call refuses an O_PATH descriptor, they use the descriptor's path in /proc.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <sched.h>

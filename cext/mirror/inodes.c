@@ -195,7 +195,8 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes)
 
 	if (atomic_load(&inode->is_open))
 		return inode->path_fd;
-	// The last quarter of the descriptors that this process may have is for single operations.
+	// `open_limit` is at most half of the process's limit. So a quarter of all descriptors stays free for files
+	// that are opened for one operation.
 	keep = atomic_fetch_add(&inode->uses, 1) >= OFTEN && fs->open_paths < fs->open_limit / 2 * 3;
 	fd = handle_open_data(&fs->parts, &inode->handle, inode->path_fd, writes || keep ? O_RDWR : O_RDONLY);
 	if (fd < 0 && keep && !writes)

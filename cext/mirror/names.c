@@ -81,8 +81,9 @@ struct making { // of a new inode
 	struct stat st;
 };
 
-// A new inode was made here and cannot be sent. So the peer is given up, and the next resync sends the inode. Not so if
-// the disk has failed, which change_end() reports: then the peer must stay in sync, so that it can take over.
+// A new inode was made here and cannot be sent. So this drops the peer, and the next resync sends the inode. If the
+// disk has failed, the peer is not dropped: it must stay in sync, so that it can take over. change_end() reports that
+// failure.
 static void drop_peer(struct mirror *fs, int code)
 {
 	if (code == EIO)

@@ -18,7 +18,9 @@
 // before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next round.
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
-static _Atomic uint64_t paused_until_ns;		     // 0: the stream is not paused
+// 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and apply_begin() loads it while
+// it holds that lock. So no change begins after receiver_pause() has returned, until the pause ends.
+static _Atomic uint64_t paused_until_ns;
 
 void apply_begin(void)
 {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // The secondary's threads take turns. One thread reads the stream and applies it. When the reader meets an fsync and
 // another thread is free, the free thread becomes the reader, and the old reader does the fsync at once. So changes to
-// other files do not wait for the disk, and the fsync does not wait for a thread to wake up. There is a reader at any
-// time.
+// other files do not wait for the disk, and the fsync does not wait for a thread to wake up. If no thread is free, the
+// reader goes on reading, and the fsync waits in a queue.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
@@ -64,7 +64,8 @@ static void take_turns(struct receiver *receiver)
 	}
 }
 
-// When all other threads wait for the disk, tells the primary that this process lives, so that the primary waits, too.
+// Sends ACK_ALIVE whenever no ack was sent for ALIVE_MS. So the primary does not drop this peer while the other threads
+// wait for the disk, or the stream is paused.
 static void *send_alive(void *context)
 {
 	struct receiver *receiver = context;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Finds files that have a name, but none that the data path knows. The data path knows one name of each file. Example:
-// a file has the names `a` and `b`, the data path knows `a`, and `a` is removed. The kernel goes on using `b`, for
-// which it asked long ago. The data path could not tell a new peer which file that is. So before Python attaches a
+// a file has the names `a` and `b`, the data path knows `a`, and `a` is removed. The kernel has `b` in its cache, and
+// does not look it up again. The data path could not tell a new peer which file that is. So before Python attaches a
 // peer, it finds the names of such files and looks them up here.
 #define _GNU_SOURCE
 #include <errno.h>

@@ -63,7 +63,7 @@ ZONE_TRANSITIONS: Transitions = {
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Limits of the log. At `zones` zones it says "everything". Above 3/4 of `hot` hot zones it wants to drop some."""
+    """Limits of the log. At `zones` zones it says "everything". `hot`: see `has_many_hot_zones`."""
 
     zones: int = 131_072
     hot: int = 1024
@@ -112,7 +112,7 @@ class ActivityLog:
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
-        """None, unless the log says "everything". Then a checkpoint must reach this event's number to end that."""
+        """A checkpoint must cover this event before the log stops saying "everything". None: it does not say so."""
         self._fine: dict[Zone, int] = {}
         self._suspect: dict[Zone, int] = {}
         """As in `Batch`."""
@@ -163,7 +163,7 @@ class ActivityLog:
             self._write(Mark(zone, self._known(zone), True))
 
     def fine(self, zone: Zone, mask: int, where: Place | None = None) -> None:
-        """Blocks of `zone` change while the peer is away. The zone is hot, so the journal covers them already."""
+        """Blocks of `zone` change while the peer is away. A hot mark of the zone or of its directory covers them."""
         if self._skips():
             return
         self._note(zone, where)
@@ -301,7 +301,7 @@ class ActivityLog:
 
     @property
     def has_many_hot_zones(self) -> bool:
-        """Many zones are hot: it is time for a checkpoint, or for `cool` while the peer is away."""
+        """Over 3/4 of `Bounds.hot` zones are hot: time for a checkpoint, or for `cool` while the peer is away."""
         return len(self._hot) > self._bounds.hot * 3 // 4
 
     def has_little(self, zones: int, blocks: int) -> bool:

@@ -25,7 +25,7 @@ class ZoneKind(IntEnum):
     """What a zone covers. The journal stores these numbers."""
 
     NAMES = 1
-    """The names in a directory."""
+    """The names in a directory, and its files up to 1 MiB."""
     INODE = 2
     """Mode, owner, times and extended attributes of a file or directory."""
     WHOLE = 3

@@ -21,7 +21,7 @@ Its name is part of the protocol: a peer with another version of farmd looks for
 
 
 class Control:
-    """One control connection. Both nodes send five heartbeats in `timeout_s`; after so long a silence it ends."""
+    """One control connection. It ends after `timeout_s` of silence. Each node sends five heartbeats in that time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, timeout_s: float) -> None:
         self._reader, self._writer, self._timeout_s = reader, writer, timeout_s

@@ -95,14 +95,14 @@ class DataEvent:
 class MountSettings:
     """How a primary is mounted.
 
-    `peer_ms`: after this silence the peer is lost. `lag_bytes`: operations wait while the peer has not acknowledged
+    `peer_ms`: after this silence the peer is lost. `lag_bytes`: changes wait while the peer has not acknowledged
     this many bytes.
     """
 
     backing: Path
     mount_point: Path
     binds: tuple[tuple[str, Path], ...] = ()
-    """For several directories: the name of each in the mounted tree, and the path where programs see it."""
+    """For each directory: its name in the mounted tree ("" if it is the only one), and where programs see it."""
     excluded: tuple[str, ...] = ()
     workers: int = 8
     ack: AckMode = AckMode.STRICT

@@ -131,7 +131,7 @@ def remount(directory: Path, *, read_only: bool) -> None:
 def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
     """Show at `directory` what lies hidden below the mounts at `source`. Raises OSError.
 
-    Only the uppermost mounts for which `above` is true are passed over. They stay mounted.
+    It looks through the mounts from the top, as long as `above` is true for them. Those mounts stay where they are.
     """
     count = len(list(takewhile(above, reversed(layers(source)))))
     with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
@@ -151,7 +151,7 @@ def _open_below(source: Path, count: int) -> int:
 
 
 def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
-    """Mount a small file system with `files` (text by path in it), read-only also where it is bound. Raises OSError."""
+    """Mount a tmpfs with `files` (path: text). It is read-only, and so are its bind mounts. Raises OSError."""
     flags = _NOSUID | _NODEV | _NOEXEC
     _mount(name, directory, "tmpfs", flags, "size=64k,mode=0555")
     _mount(None, directory, None, _PRIVATE)

@@ -30,7 +30,7 @@ class DirectoryLocation(NamedTuple):
 class MountEntry(NamedTuple):
     """One line of the table. `parent`: the number of the mount that this one is on.
 
-    `root`: as `DirectoryLocation.inside`.
+    `root`: the directory that the mount shows at `path`, as a path inside its file system.
     """
 
     number: int

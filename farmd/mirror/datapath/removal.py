@@ -2,11 +2,11 @@
 """`python -m farmd.mirror.datapath.removal FOLDER` forgets this node's part of a stopped mirror.
 
 FOLDER, which holds the node's settings and records, is deleted. The replicated directories keep their files and are
-ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. An image
-gives its files back (`packing`).
+ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. In image mode the
+files are first copied out of the image (`packing`).
 
 After an agent was killed, a directory's files can still be reached through a mount below FOLDER. Deleting FOLDER then
-would delete those files, too.
+would delete those files, too. So this module unmounts first.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def remove(folder: Path) -> bool:
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
         for each in config.directories:
-            refuse_if_cover_moved(folder, each)  # It would stay on the files, and nothing would remove it later.
+            refuse_if_cover_moved(folder, each)  # A moved cover would go on hiding the files for ever.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
@@ -76,7 +76,8 @@ def delete(folder: Path) -> None:
 def main() -> int:
     """Return the exit status: 1 after an error, with its reason on standard error.
 
-    An image that stays is an error, too: systemd forgets a run that ends well, and farmd would not find its last line.
+    The status is also 1 if the files are still in the image. farmd learns that from this process's last line, and
+    systemd forgets a run that ends with 0.
     """
     try:
         return 0 if remove(Path(sys.argv[1]).resolve()) else 1

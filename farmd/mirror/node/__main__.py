@@ -48,7 +48,7 @@ async def _run(folder: Path) -> None:
 
 
 async def _stop_by_signal(agent: Agent) -> None:
-    """Who runs `systemctl stop` sees the agent come back, and reads why in the unit's journal and in farmd's events."""
+    """Stop the agent. If farmd will start it again, first publish an event that says how to stop it for good."""
     if os.path.exists(agent.folder / WANTED):  # noqa: ASYNC240 - the agent ends
         name = agent.config.name
         text = (

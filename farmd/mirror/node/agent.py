@@ -174,7 +174,7 @@ class Agent:
                     await self._carry_out(command)
 
     async def _carry_out(self, command: do.Command) -> None:
-        """Do what the core commands, or begin it. The methods that do it follow in this order."""
+        """Do what the core commands, or start a task that does it."""
         match command:
             case do.Recover():
                 self._tasks.start(self._recover())
@@ -340,7 +340,7 @@ class Agent:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # An OSError must end the caller, which would else trust an incomplete log.
+        except FarmError as error:  # Not OSError: after that the caller must not go on and trust the log.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECORDS)

@@ -74,17 +74,18 @@ class AgentCalls:
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
 
-        Clients reach the peer, not this node. The peer has asked this node's farmd to end the application, but in vain.
+        Clients reach the peer, not this node. The peer has asked this node's farmd to end the application, but that has
+        not happened.
 
-        Without `force`, hand over only if no program uses the files. That is for the case that farmd does not run here,
-        and the application has ended.
+        Without `force`, hand over only if no program uses the files. The peer asks without `force` in case farmd does
+        not run here and the application has already ended.
         """
         with contextlib.suppress(FarmError):  # The peer asks again.
             await self._carry_out("swap", {"force": force})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
         if verb in ("swap", "verify", "diff"):
-            await self._agent.primary.refuse_if_moved()  # The agent looks by itself only once a second.
+            await self._agent.primary.refuse_if_moved()  # The agent's own check runs only once a second.
         if verb in ("verify", "diff"):
             agent, repair = self._agent, bool(body.get("repair"))
             connected = agent.peer.control is not None

@@ -37,12 +37,12 @@ class DirectoryClone:
     """A clone of `source` at `place`. It shares blocks with the source if the file system can do that."""
 
     def __init__(self, source: Path, place: Path) -> None:
-        """Make the empty folder `place`. Raises OSError. Ask `check_room` before the first round."""
+        """Make the empty folder `place`. Raises OSError. Call `check_room` before the first round."""
         self._source, self.place = source, place
         # Files share blocks only within one file system. If `source` is a mount point, `place` is on another.
         self.shares = can_share(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
-        """By path: inode number, type and time of the last change when it was copied."""
+        """For each path: the inode number, type and ctime that it had when it was copied. ctime -1: copy it again."""
         self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())
 
     def follow(self) -> None:

@@ -122,7 +122,7 @@ class Comparisons:
         """Compare while both copies are in use. Returns counters and the names that really differ.
 
         A file that is being written differs for a moment. So names that differ are compared again while changes are
-        frozen and the peer has applied all earlier ones. `repair` makes them equal in the same moment.
+        frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
         """
         counters, found = await self._compare_all(PassMode.VERIFY)
         if not found:

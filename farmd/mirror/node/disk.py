@@ -21,7 +21,10 @@ from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECORDS = "records"
-"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marks."""
+"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marker files.
+
+The node's record is not in this folder.
+"""
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _LOOK_S = 1.0

@@ -2,9 +2,9 @@
 """The primary's side of a resync: makes the peer's copy equal, then attaches the stream of changes.
 
 If the activity logs of both nodes say what differs, the data path sends only that (`farmd.mirror.resync.logresync`).
-Otherwise the checksum engine compares both copies in several passes. Applications write meanwhile, but each pass finds
-less than the one before. During the last pass changes are frozen. Then both copies are equal, and the stream is
-attached: every later change goes to both nodes.
+Otherwise the checksum engine compares both copies in several passes. Applications write meanwhile, but each pass
+usually finds less than the one before. During the last pass changes are frozen. Then both copies are equal, and the
+stream is attached: every later change goes to both nodes.
 """
 
 from __future__ import annotations

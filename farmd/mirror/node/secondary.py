@@ -13,7 +13,8 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`), and will ask (`wants`)
 
-An announcement of the kind `bulk` is for a pass of the checksum engine. Its field `passes` holds a value of `Reads`.
+An announcement's `kind` is `stream`, `zones` for a resync from the log, or `bulk` for a pass of the checksum engine.
+The field `passes` of `bulk` holds a value of `Reads`.
 """
 
 from __future__ import annotations
@@ -141,7 +142,8 @@ class SecondarySide:
     async def written(self) -> Message:
         """The pieces that the stream has written since the last call, under the key `zones`. Raises as `pause`.
 
-        The answer's `turn` rises when a resync, a repair or a new stream begins. The pieces then miss some changes.
+        The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
+        copy has changes that the pieces do not name.
         """
         turn = self._turn
         return {"zones": (await self._following().do("written"))["zones"], "turn": turn}

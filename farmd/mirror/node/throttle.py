@@ -21,7 +21,7 @@ _KINDS = ("write_us", "sync_us")
 
 
 class Throttle:
-    """The throttle of one node."""
+    """Gives the data path's latencies to the controller, and the controller's rate to the resync."""
 
     def __init__(self, config: MirrorConfig, stats: Callable[[], Awaitable[Message]], resync: Resync) -> None:
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
@@ -30,7 +30,7 @@ class Throttle:
         self._controller: Controller | None = None
 
     async def run(self) -> None:
-        """Adjust the rate four times a second while there is work, until cancelled. Ends at once if switched off."""
+        """Adjust the rate four times a second while there is work. Returns only if `slowdown` is 0."""
         while self._slowdown:
             await asyncio.sleep(TICK_S if self._resync.may_be_throttled else IDLE_S)
             await self._look(self._fresh(await self._stats()))

@@ -40,6 +40,7 @@ from farmd.mirror.node.snapshot import beside
 
 _CLONE = "trial"
 _MOST_WORDS = 300
+"""The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """At most so many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
 _PATIENT, _URGENT = 10, -15
@@ -51,6 +52,7 @@ _ROOM = (
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
     *(sys.executable, "-P", "-m", "farmd.mirror.node.sandbox"),
 )
+"""The command that starts the sandbox in namespaces of its own. The sandbox is killed if this process dies."""
 
 
 def main() -> None:

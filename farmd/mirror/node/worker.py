@@ -2,7 +2,8 @@
 """A child process of a mirror's agent: `python -m farmd.mirror.node.worker --control FD`.
 
 A child does one of two jobs: it mounts the directory (`mounting`), or it is confined and receives (`receiving`). So a
-process that can mount never handles what a peer sent.
+child that can mount never applies a peer's changes. That child does read the peer's acknowledgements, and the peer's
+answers in a resync.
 
 FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
 `farmd.base.lineformat`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and

@@ -2,7 +2,8 @@
 """Two settings decide when an operation returns to the application.
 
 The `AckGate`, set by the core, says whether the peer is needed at all. The `AckMode`, set by the administrator, says
-what the peer must have done. The data path in C applies both (`must_wait` in `cext/mirror/stream.c`).
+what the peer must have done. The data path applies both in `cext/mirror/stream.c`: the gate in `stream_change_locked`,
+the mode in `must_wait`.
 """
 
 from __future__ import annotations

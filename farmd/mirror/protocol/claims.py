@@ -96,8 +96,8 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
 def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> None:
     """A register that is blank or names an older generation has lost its value, or belongs to a new arbiter.
 
-    Such a register would deny both nodes everything, so the primary claims it. A primary with a peer first waits until
-    the peer confirms that it is still secondary: the peer may have taken over before the register was lost.
+    Such a register would deny every claim of both nodes, so the primary claims it. A primary with a peer first waits
+    until the peer confirms that it is still secondary: the peer may have taken over before the register was lost.
     """
     record = state.record
     is_old = register.generation == BLANK or knows(record.history[:-1], register.generation)
@@ -110,7 +110,7 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
 
 
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim a register that has lost this primary's generation. The claim is denied if it has changed since."""
+    """Claim a register that has lost this primary's generation. Denied if the register changed after it was read."""
     new = Generation(state.record.generation.epoch + 1, state.draw_tag())
     state.persist(claim=Claim(register.generation, new, ClaimReason.ALONE), peer_stale=True)
     ask_arbiter(state, now_ns)

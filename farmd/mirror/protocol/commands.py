@@ -73,7 +73,8 @@ class SendToPeer:
 class SetGate:
     """From now on this gate says what an operation needs before it returns.
 
-    CLOSED also ends the stream of changes, because the control connection may stay open after this node was primary.
+    CLOSED also ends the stream of changes. Nothing else would end it: the control connection may stay open when this
+    node stops being primary.
     """
 
     gate: AckGate

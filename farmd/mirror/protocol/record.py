@@ -45,7 +45,7 @@ class MirrorRecord:
     """The generation of this copy. A half-synced copy keeps its last generation, or has `BecomeTarget.base`."""
     consistent: bool = False
     was_primary: bool = False
-    """The node became primary and has not resigned since."""
+    """The node became primary. Since then it has not resigned, and its copy was neither resynced nor given up."""
     peer_stale: bool = False
     """The peer may lack writes that were acknowledged here."""
     claim: Claim | None = None
@@ -61,7 +61,7 @@ class MirrorRecord:
 
     @property
     def half_synced(self) -> bool:
-        """A resync has begun to overwrite the copy and has not ended, or the copy's disk has failed."""
+        """A resync has begun to overwrite the copy and has not ended, its disk has failed, or it was uncovered."""
         return not self.consistent and self.generation != BLANK
 
 

@@ -41,7 +41,7 @@ def is_resync_halted(state: MirrorState) -> bool:
 
 
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
-    """Begin a resync, unless one is under way or the peer's copy should be left as it is."""
+    """Begin a resync, unless one is under way or `why_no_resync` gives a reason against it."""
     if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and why_no_resync(state)):
         return
     record = state.record

@@ -96,7 +96,7 @@ def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
 def on_touched(state: MirrorState, path: str) -> None:
     """Other programs may have changed this copy. A secondary may be promoted again when all of its copy was compared.
 
-    A node without a primary may hold the only copy of the data, so it may still be promoted.
+    A node that follows no primary stays promotable, because it may hold the only copy of the data.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 RISE, RISE_IDLE = 1.1, 2.0
 """Factors for the rate: while applications are fast enough, and while nobody writes."""
 LEAST_FALL, MOST_FALL = 0.7, 0.125
-"""Factors for the rate while applications are too slow."""
+"""Factors for the rate while applications are too slow: for its smallest fall, and for its largest."""
 START_BYTES_S = 64 << 20
 ROOF_BYTES_S = 1 << 30
 """Without a ceiling, this rate means "no limit". A rate that grew further would take too long to fall."""
@@ -74,7 +74,7 @@ class Latency:
 
     @property
     def times(self) -> float:
-        """How many times as long as usual it takes. 1: nobody notices; infinite: the usual time is not known."""
+        """The present latency divided by the usual one. 1: within TOLERANCE_NS; infinite: the usual one is unknown."""
         if self.now_ns is None:
             return 1.0
         if self.usual_ns is None:
@@ -147,7 +147,7 @@ class RateLimiter:
         return replace(self, at_ns=now_ns, allowed_bytes=min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s))
 
     def taken(self, length: int) -> RateLimiter:
-        """`length` bytes were sent. If that was more than there was, the next bytes must wait."""
+        """`length` bytes were sent. If that was more than `allowed_bytes`, the next bytes must wait."""
         return replace(self, allowed_bytes=self.allowed_bytes - length)
 
     def wait_ns(self, rate_bytes_s: float) -> int:

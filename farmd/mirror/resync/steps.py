@@ -39,6 +39,7 @@ class ResyncStep(StrEnum):
     FREEZE = "let changes wait, and wait for those under way"
     ATTACH = "attach the stream: from now on each change goes to both nodes"
     THAW = "let changes go on; nothing if they do"
+    """This step does nothing if changes are not frozen."""
     GIVE_BACK = "give back to the log what was taken, for the next resync"
 
 
