@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import logging
 import os
 import signal
 import socket
@@ -34,6 +35,7 @@ _KEPT_EVENTS = 200
 _FAREWELL_S = 1.0
 """A process that ends waits this long for its callers to read the last lines."""
 _IF_IT_GOES_ON = "If this goes on, read `journalctl -u farmd` and restart farmd"
+_log = logging.getLogger(__name__)
 
 Answer = Callable[[str, Message], Message | Awaitable[Message]]
 """Gets what is asked and its arguments. The caller gets a plain answer at once, an awaitable one when it is ready."""
@@ -82,7 +84,7 @@ class Line:
     async def listen(self, on_event: Callable[[Message], None]) -> None:
         """Deliver answers and events until the process is gone; run this as a task."""
         try:
-            while line := await self._reader.readline():
+            while (line := await self._reader.readline()).endswith(b"\n"):  # A dying process may tear a line.
                 message = json.loads(line)
                 if "event" in message:
                     on_event(message["event"])
@@ -90,8 +92,10 @@ class Line:
                 waiting = self._waiting.get(message["n"])
                 if waiting is not None and not waiting.done():
                     waiting.set_result(opened(message))
-        except (ConnectionError, ValueError):
-            pass  # Torn off in the middle of a line: the same as a closed connection.
+        except ConnectionError:
+            pass
+        except ValueError:
+            _log.exception("hung up on %s: its last message could not be used", self._peer)
         finally:
             self.lost.set()
             self._writer.close()
@@ -130,12 +134,20 @@ class Line:
         return message
 
     def _send(self, line: bytes, fds: Sequence[int]) -> None:
-        if fds and not self._writer.is_closing():
-            # asyncio cannot send descriptors. They go with the first byte, which must not overtake an earlier request.
-            if self._writer.transport.get_write_buffer_size():
-                raise BlockingIOError
-            with self._writer.get_extra_info("socket").dup() as sock:
-                line = line[socket.send_fds(sock, [line[:1]], fds) :]
+        """Send what the socket takes now, and leave the rest to asyncio. Raises BlockingIOError, ConnectionError.
+
+        asyncio cannot send descriptors. And if its write fails, it drops the last events of the process that has died.
+        """
+        if self._writer.is_closing():
+            raise ConnectionResetError
+        if not self._writer.transport.get_write_buffer_size():
+            sock = socket.socket(fileno=self._writer.get_extra_info("socket").fileno())
+            try:
+                line = line[socket.send_fds(sock, [line], fds) :]
+            finally:
+                sock.detach()
+        elif fds:  # They would overtake an earlier request.
+            raise BlockingIOError
         self._writer.write(line)
 
     def close(self) -> None:
@@ -144,7 +156,7 @@ class Line:
 
     def end(self) -> None:
         """Kill the process at the other end. As long as the line is up, its number belongs to nobody else."""
-        if not self.lost.is_set():
+        if not self.lost.is_set() and self._pid != os.getpid():
             with suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
 

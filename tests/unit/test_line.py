@@ -13,6 +13,7 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.line import Line, LineServer
+from farmd.base.lineformat import event_line
 
 
 def answer(what: str, arguments: dict[str, Any]) -> dict[str, Any] | Awaitable[dict[str, Any]]:
@@ -111,3 +112,17 @@ def test_what_happens_while_nobody_listens_is_told_to_the_next_caller(tmp_path: 
         assert events == [{"number": number} for number in range(100, 300)], "the newest ones, once"
 
     asyncio.run(scenario())
+
+
+def test_the_last_event_of_a_dead_process_arrives_though_a_request_failed_first() -> None:
+    async def check() -> None:
+        line, theirs = await Line.pair("the child")
+        heard: list[dict[str, Any]] = []
+        with theirs:
+            theirs.sendall(event_line({"type": "disk-failed"}))
+        with pytest.raises(DaemonUnreachable):
+            await line.ask("stats")
+        await line.listen(heard.append)
+        assert heard == [{"type": "disk-failed"}]
+
+    asyncio.run(check())

@@ -153,7 +153,7 @@ def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
 
 
 @pytest.mark.parametrize("said", [b"[", b"7", b'{"n": []}', b'{"n": 1, "error": 7}', b'{"event": 7}', b"[" * 9999])
-def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes) -> None:
+def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.LogCaptureFixture) -> None:
     """A peer may have taken it over."""
 
     async def check() -> None:
@@ -168,6 +168,7 @@ def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes) -> None:
             with pytest.raises(KernelError, match="its process ended"):
                 await asyncio.wait_for(asked, 10)
             assert heard == ["gone"]
+            assert "the mirror's data path" in caplog.text
             await child.end()
 
     asyncio.run(check())

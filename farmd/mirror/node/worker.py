@@ -79,7 +79,7 @@ class Worker:
             return self._orders[order["ask"]](order, fds) or {}
         except FarmError as error:
             return error
-        except (KeyError, ValueError, OSError) as error:
+        except (LookupError, ValueError, OSError) as error:
             return KernelError("the mirror's data path", f"{order['ask']} failed: {error!r}", SEE_LOG)
         finally:
             for fd in fds:
