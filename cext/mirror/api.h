@@ -159,9 +159,6 @@ struct receiver_config {
 	int stop_fd; // the receiver ends when this is readable
 	uint64_t session;
 	uint64_t epoch;
-	// Unused. It stays because a process of the previous version sets it, and may load this library after an
-	// upgrade.
-	uint32_t silence_ms;
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
 	int records;	      // folder in which the file "untrusted" is made when this node's disk fails; or -1
 };

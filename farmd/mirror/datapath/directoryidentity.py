@@ -14,10 +14,10 @@ import os
 import struct
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, replace
-from datetime import UTC, datetime
 from pathlib import Path
 
 from farmd.base import btrfs, libc
+from farmd.base.clock import utc_of_s
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused
 from farmd.base.handles import scoped
@@ -106,5 +106,5 @@ def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: Dire
 
 def _shown(one: DirectoryIdentity) -> str:
     where = f" of volume {one.volume}" if one.volume else ""
-    born = datetime.fromtimestamp(one.born_ns // 1_000_000_000, UTC)
-    return f"inode {one.inode}{where}, made {born:%Y-%m-%d %H:%M:%S} UTC"
+    born = utc_of_s(one.born_ns // 1_000_000_000, "seconds")
+    return f"inode {one.inode}{where}, made {born}"

@@ -71,9 +71,7 @@ class AddressWatch:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")
         if control is not None:
-            # Only a peer with an older farmd reads `wants`. Without it, that peer assumes that this node cannot use a
-            # `voters:` arbiter.
-            control.say({KIND: "register", "place": agent.config.arbiter, "wants": new.arbiter})
+            control.say({KIND: "register", "place": agent.config.arbiter})
         if agent.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == agent.config.arbiter):
             return
         if time.monotonic() >= self._read_at_s:
