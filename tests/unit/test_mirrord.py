@@ -219,6 +219,24 @@ def test_a_file_of_keys_that_is_wrong_is_named_with_its_reason(tmp_path: Path) -
         assert caught.value.subject == str(path)
 
 
+@pytest.mark.parametrize("name", ["ca.pem", "node.pem", "node.key"])
+def test_a_file_of_keys_that_is_cut_short_is_named(tmp_path: Path, name: str) -> None:
+    path = make(tmp_path / "keys", "db")[0] / name
+    os.truncate(path, 100)
+    with pytest.raises(BadRequest, match="cut short") as caught:
+        Keys(path.parent).check(1)
+    assert caught.value.subject == str(path)
+
+
+@pytest.mark.parametrize(("name", "cause"), [("ca.pem", "has not signed node.pem"), ("node.key", "not fit node.pem")])
+def test_a_file_of_another_keygen_is_named(tmp_path: Path, name: str, cause: str) -> None:
+    ours, foreign = (make(tmp_path / folder, "db")[0] / name for folder in ("ours", "foreign"))
+    foreign.replace(ours)
+    with pytest.raises(BadRequest, match=cause) as caught:
+        Keys(ours.parent).check(1)
+    assert caught.value.subject == str(ours)
+
+
 def test_keys_of_another_node_are_told_apart_before_anybody_is_called(tmp_path: Path) -> None:
     make(tmp_path / "keys", "db")
     Keys(tmp_path / "keys/node-2").check(2)

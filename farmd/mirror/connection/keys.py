@@ -7,6 +7,7 @@ import os
 import shutil
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -23,6 +24,7 @@ WITNESS = "mirror-witness"
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 """The order of the curve P-256. A private key is a number above 0 and below this one."""
 AUTHORITY, CERTIFICATE, KEY = _FILES = "ca.pem", "node.pem", "node.key"
+_COPY_AGAIN = "Copy the whole folder again, from one keygen"
 
 
 def node_name(node: int) -> str:
@@ -44,14 +46,28 @@ class Keys:
                 raise BadRequest(str(path), cause, step)
         try:
             self.client()
-        except (OSError, ssl.SSLError) as error:
-            cause = f"certificate, key and authority do not fit one another, or one is damaged ({error})"
-            raise BadRequest(f"keys in {self.folder}", cause, "Copy the whole folder again, from one keygen") from error
+        except OSError as error:
+            cause = f"it does not fit {CERTIFICATE} ({error})"
+            raise BadRequest(str(self.folder / KEY), cause, _COPY_AGAIN) from error
+        if not self._is_signed():
+            raise BadRequest(str(self.folder / AUTHORITY), f"it has not signed {CERTIFICATE}", _COPY_AGAIN)
         names, wanted = self._names(), node_name(node)
         if wanted not in names:
             cause = f"they are for {', '.join(names) or 'nobody'}, and this is {wanted}"
             raise BadRequest(f"keys in {self.folder}", cause, f"Copy the folder node-{node} of `farmctl mirror keygen`")
         return self
+
+    def _is_signed(self) -> bool:
+        """Whether one of the authorities has signed the certificate. TLS checks only the other side's certificate."""
+        from cryptography import x509
+        from cryptography.exceptions import InvalidSignature
+
+        certificate = x509.load_pem_x509_certificate((self.folder / CERTIFICATE).read_bytes())
+        for authority in x509.load_pem_x509_certificates((self.folder / AUTHORITY).read_bytes()):
+            with suppress(ValueError, TypeError, InvalidSignature):
+                certificate.verify_directly_issued_by(authority)
+                return True
+        return False
 
     def _names(self) -> list[str]:
         from cryptography import x509
@@ -86,6 +102,9 @@ class Keys:
 
 def _unreadable(path: Path) -> str:
     """Why this file cannot be read, or is not PEM; empty if it is usable."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
     try:
         text = path.read_text()
     except FileNotFoundError:
@@ -93,7 +112,18 @@ def _unreadable(path: Path) -> str:
         return f"there is no such file; the folder has {', '.join(inside)}: give that one" if inside else "no such file"
     except (OSError, ValueError) as error:
         return f"it cannot be read ({getattr(error, 'strerror', None) or 'it is no text'})"
-    return "" if "-----BEGIN " in text else "it is no PEM file"
+    if "-----BEGIN " not in text:
+        return "it is no PEM file"
+    try:
+        if path.name == KEY:
+            load_pem_private_key(text.encode(), None)
+        else:
+            x509.load_pem_x509_certificates(text.encode())
+    except TypeError:
+        return "it needs a password"
+    except ValueError:
+        return f"it is cut short or damaged, or holds no {'key' if path.name == KEY else 'certificate'}"
+    return ""
 
 
 def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
