@@ -184,7 +184,12 @@ class Mirrors(Part):
         if verb == "start":
             return await self._start(name)
         if verb == "stop":
-            return await self._stop(name, body)
+            answer = await self._stop(name, body)
+            if name not in self.nodes:
+                return answer
+            again = f"The module {name} needs it, so farmd starts it again. To keep it stopped, run"
+            steps = f"`farmctl module stop {name}`, `systemctl stop farmd`, `systemctl stop farm-mirror@{name}`"
+            return {**answer, "text": f"mirror {name} has stopped. {again} {steps}"}
         if verb == "remove":
             return await self._remove(name)
         return await self.direct(name, verb, body)

@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
+from starlette.requests import Request
 
 from farmd.base.errors import Refused
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
@@ -52,3 +53,18 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
             await mirrors.direct("m", "promote", {})
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path, has_module: bool) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    if has_module:
+        mirrors.nodes["m"] = ("node1", "node2")
+    mirrors._processes["m"] = AsyncMock(ask=AsyncMock(return_value={"data": {"text": "stopped"}}))
+    scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
+    request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
+
+    text = asyncio.run(mirrors._order(request))["text"]
+
+    assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
