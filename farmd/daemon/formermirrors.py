@@ -87,6 +87,7 @@ class FormerMirrors:
         return ()
 
     async def _drop(self, name: str, units: list[str]) -> None:
+        failure = None
         try:
             for unit in reversed(units):
                 with suppress(TimedOut):  # A last checkpoint takes its time; `start` waits for the end.
@@ -97,11 +98,12 @@ class FormerMirrors:
             if not await self._mirrors.drop(name):
                 units = []  # The directory holds only the image. An application might begin with empty data there.
             memory.forget(self._folder / name)
-        except FarmError:  # Not when farmd ends: the files may be on their way, and the next farmd waits for them.
-            for unit in units:
-                await systemd.start(unit)
-            raise
+        except FarmError as error:
+            failure = error
+        # Not in a `finally`: when farmd ends the files may be on their way, and the next farmd waits for them.
         for unit in units:
             await systemd.start(unit)
+        if failure is not None:
+            raise failure
         if units:
             self._tell(name, "module.let_go", f"is no module any more: {', '.join(units)} runs as before")
