@@ -170,3 +170,19 @@ def contents(folder: Path) -> dict[str, Any]:
         )
         for path in folder.rglob("*")
     }
+
+
+def test_a_clone_deletes_nothing_through_a_link_that_has_replaced_a_folder(tmp_path: Path) -> None:
+    source, outside = tmp_path / "source", tmp_path / "outside"
+    for folder in (source / "folder", outside):
+        folder.mkdir(parents=True)
+        (folder / "file").write_text("text")
+    clone = DirectoryClone(source, tmp_path / "place")
+    clone.follow()
+    (source / "folder").rename(tmp_path / "moved")
+    (source / "folder").symlink_to(outside)
+
+    clone.follow()
+
+    assert (clone.place / "folder").readlink() == outside
+    assert (outside / "file").read_text() == "text"

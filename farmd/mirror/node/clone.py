@@ -56,7 +56,9 @@ class DirectoryClone:
             is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS
             found[path] = (*now[:2], -1) if is_young else now
         for path in self._known:  # They are gone.
-            _remove(self.place / path)
+            # What was in a former folder went with it. A link in its place would lead out of the clone.
+            if (above := found.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
+                _remove(self.place / path)
         self._known = found
 
     def _walk(self) -> Iterator[tuple[str, os.stat_result]]:
