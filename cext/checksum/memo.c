@@ -3,6 +3,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <libgen.h>
 #include <linux/magic.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,10 +13,13 @@
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
+#include "../regular.h"
 #include "memo.h"
 
 #define FOLD  0x9e3779b97f4a7c15ull
 #define MAGIC "farmd record 1\n"
+// A memo of more than 67 million names is not loaded: the receiver can give its file any size.
+#define MOST_BYTES (1ll << 30)
 #ifndef XFS_SUPER_MAGIC
 #define XFS_SUPER_MAGIC 0x58465342
 #endif
@@ -120,15 +124,31 @@ static int path_of(const struct memo *memo, const char *end, char path[PATH_ROOM
 	return length < 0 || (unsigned int)length >= PATH_ROOM ? -1 : 0;
 }
 
+// The receiver can put anything into the memos' folder, and the agent opens the memos outside of any cage. O_CREAT
+// replaces what is no regular file. -1 and errno.
+static int open_file(const struct memo *memo, const char *end, int flags)
+{
+	char path[PATH_ROOM], above[PATH_ROOM];
+
+	if (path_of(memo, end, path))
+		return -1;
+	const char *name = basename(path);
+	AUTO_CLOSE int folder = open(dirname(strcpy(above, path)), O_PATH | O_DIRECTORY | O_CLOEXEC);
+	int fd = folder < 0 ? -1 : open_regular(folder, name, flags);
+
+	if (fd >= 0 || errno != EINVAL || !(flags & O_CREAT))
+		return fd;
+	return unlinkat(folder, name, 0) ? -1 : open_regular(folder, name, flags);
+}
+
 // Loads a memo. If it is missing, or of another disk or boot, there is none, and everything is read.
 static int load(struct memo *memo, const char *end, struct memo_set *set, const struct head *now)
 {
-	char path[PATH_ROOM];
 	struct head head;
-	AUTO_CLOSE int fd = path_of(memo, end, path) ? -1 : open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+	AUTO_CLOSE int fd = open_file(memo, end, O_RDONLY);
 	off_t size = fd < 0 ? 0 : lseek(fd, 0, SEEK_END);
 
-	if (size < (off_t)sizeof(head) || pread(fd, &head, sizeof(head), 0) != sizeof(head) ||
+	if (size < (off_t)sizeof(head) || size > MOST_BYTES || pread(fd, &head, sizeof(head), 0) != sizeof(head) ||
 	    !head_is_ours(&head, now) || lseek(fd, sizeof(head), SEEK_SET) <= 0)
 		return 0;
 	set->id = head.id;
@@ -140,11 +160,7 @@ static int load(struct memo *memo, const char *end, struct memo_set *set, const 
 // Both memo files have one key, so that a stamp is valid in both.
 static int load_key(struct memo *memo, struct head *now)
 {
-	char path[PATH_ROOM];
-
-	if (path_of(memo, ".key", path))
-		return -1;
-	AUTO_CLOSE int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+	AUTO_CLOSE int fd = open_file(memo, ".key", O_RDWR | O_CREAT);
 
 	if (fd < 0)
 		return -1;
@@ -188,11 +204,7 @@ static void believe(struct memo *memo, const struct memo_plan *plan)
 
 static int open_partial(struct memo *memo, struct head *head, int again)
 {
-	char path[PATH_ROOM];
-
-	if (path_of(memo, ".partial", path))
-		return -1;
-	memo->fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | (again ? 0 : O_TRUNC), 0600);
+	memo->fd = open_file(memo, ".partial", O_RDWR | O_CREAT | (again ? 0 : O_TRUNC));
 	if (memo->fd < 0 || pwrite(memo->fd, head, sizeof(*head), 0) != sizeof(*head))
 		return -1;
 	// Cuts off the part of a stamp that an interrupted write may have left: new stamps begin there.

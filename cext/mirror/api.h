@@ -140,6 +140,8 @@ int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count
 // Makes a hole: the range reads as zeros, and the file's size stays. 0 or -errno.
 int mirror_punch(int fd, uint64_t offset, uint64_t length);
 
+// open_regular() of ../regular.h. Returns a descriptor or -errno.
+int mirror_open_regular(int dir, const char *name, int flags);
 // open_below(), part_open() and has_parts() of ../parts.h. The first two return a descriptor or -errno.
 int mirror_open_below(int root, const char *path, int flags);
 int mirror_open_part(int root, const char *name);

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // Lets Python open paths below a replicated directory, and set metadata there, in the way that C does (../beneath.h,
-// ../parts.h, ../metadata.h).
+// ../parts.h, ../regular.h, ../metadata.h).
 #define _GNU_SOURCE
 #include "../metadata.h"
+#include "../regular.h"
 #include "api.h"
 #include "inode.h"
 
@@ -12,6 +13,11 @@ int mirror_open_below(int root, const char *path, int flags)
 	if (strlen(path) >= PATH_MAX)
 		return -ENAMETOOLONG;
 	return or_errno(open_below(root, path, flags | O_NOFOLLOW));
+}
+
+int mirror_open_regular(int dir, const char *name, int flags)
+{
+	return or_errno(open_regular(dir, name, flags));
 }
 
 int mirror_open_part(int root, const char *name)

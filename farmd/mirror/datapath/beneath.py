@@ -122,3 +122,8 @@ def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
 def open_below(root: int, path: bytes, flags: int) -> int:
     """Open `path` below `root`, never through a symlink, never out of it or onto another mount. Raises OSError."""
     return checked(library()[1].mirror_open_below(root, path, flags))
+
+
+def open_regular(folder: int, name: bytes, flags: int) -> int:
+    """Open `name` in `folder` if it is a regular file. Raises OSError: EINVAL for a link, a device and all else."""
+    return checked(library()[1].mirror_open_regular(folder, name, flags))

@@ -24,6 +24,7 @@ RECORDS = "records"
 """The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marker files.
 
 The node's record is not in this folder.
+A hostile receiver can put anything there. So others follow no name in it, and open its files only by `open_regular`.
 """
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""

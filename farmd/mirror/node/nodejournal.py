@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
@@ -88,7 +89,8 @@ class NodeJournal:
 
     def distrust(self) -> None:
         """Mark the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
-        self._untrusted.touch()
+        with suppress(FileExistsError):  # Whatever the receiver has put there is a mark, and is not opened.
+            os.mknod(self._untrusted)
         for memo in self._untrusted.parent.glob("checksum*"):
             memo.unlink()
         sync_folder(self._untrusted.parent)
@@ -96,7 +98,7 @@ class NodeJournal:
     @property
     def is_untrusted(self) -> bool:
         """Whether the disk may lack data that the page cache shows."""
-        return self._untrusted.exists()
+        return os.path.lexists(self._untrusted)
 
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""

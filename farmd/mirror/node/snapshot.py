@@ -13,6 +13,7 @@ restores only a snapshot that still has this fingerprint.
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import hashlib
 import itertools
@@ -32,11 +33,11 @@ from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath.beneath import sync_file_system
+from farmd.mirror.datapath.beneath import UnlessGone, open_regular, sync_file_system
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.disk import RECORDS
-from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
+from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
@@ -77,7 +78,7 @@ class CopySnapshot:
 
     def begin_change(self) -> None:
         """Note that the resync is about to change the copy. Durable on return."""
-        if self.before.exists():
+        if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)
 
@@ -258,7 +259,15 @@ def _clear_names(source: Path, target: Path) -> None:
 
 
 def _read(path: Path) -> MirrorRecord | None:
-    found = decode_slots(path.read_bytes()) if path.exists() else None
+    """The record in this file; None if there is none. The receiver can put anything in the place of `before`."""
+    found = None
+    with (
+        UnlessGone(errno.EINVAL),
+        suppress(RecordDamaged),
+        scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
+        scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
+    ):
+        found = decode_slots(os.read(fd, SLOT_BYTES))
     return found[0] if found else None
 
 

@@ -101,7 +101,7 @@ def decode_slots(data: bytes) -> tuple[MirrorRecord, int] | None:
         if any(slot):
             try:
                 found.append(_decode(slot))
-            except ValueError as error:
+            except (ValueError, IndexError, struct.error) as error:  # the last two: a forged checksum
                 causes.append(str(error))
     if not found and causes:
         raise RecordDamaged("; ".join(causes))

@@ -1,0 +1,29 @@
+// SPDX-License-Identifier: Apache-2.0
+// The one way to the files among a receiver's records. Needs _GNU_SOURCE.
+#ifndef FARM_REGULAR_H
+#define FARM_REGULAR_H
+
+#include <sys/stat.h>
+#include "beneath.h"
+#include "procpath.h"
+
+// Opens a regular file in a folder that a hostile process can write. Whatever else is there is not opened (EINVAL): a
+// device would lead out of the folder, and a FIFO would block. O_CREAT makes a missing file, for its owner alone.
+// Returns a descriptor, or -1 and errno.
+static inline int open_regular(int dir, const char *name, int flags)
+{
+	struct stat st;
+
+	if (flags & O_CREAT && mknodat(dir, name, S_IFREG | 0600, 0) && errno != EEXIST)
+		return -1;
+	AUTO_CLOSE int found = open_beneath(dir, name, O_PATH | O_NOFOLLOW, RESOLVE_NO_XDEV);
+
+	if (found < 0 || fstat(found, &st))
+		return -1;
+	if (S_ISREG(st.st_mode))
+		return open(proc_path(found).text, (flags & ~O_CREAT) | O_CLOEXEC);
+	errno = EINVAL;
+	return -1;
+}
+
+#endif
