@@ -50,11 +50,20 @@ int handle_of(int fd, int part, struct mirror_handle *handle)
 	return 0;
 }
 
+static const struct parts *only_parts;
+
+void handles_open_through(const struct parts *parts)
+{
+	only_parts = parts;
+}
+
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags)
 {
 	union kernel_handle wanted;
 	int part = handle_part(handle);
 
+	if (only_parts)
+		parts = only_parts;
 	if (part > parts->count)
 		return -ESTALE;
 	wanted.head.handle_type = (int)(handle->type & ((1u << PART_SHIFT) - 1));

@@ -26,6 +26,8 @@ static inline int or_errno(long value)
 int inode_lookup(int dir, const char *name, int flags);
 int handle_of(int fd, int part, struct mirror_handle *handle);
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags);
+// For the cage: from now on handle_open() uses the descriptors of `parts`, not its caller's for the same directories.
+void handles_open_through(const struct parts *parts);
 // The part in which the inode is. 0: the root of several directories, or anything in a single one.
 static inline int handle_part(const struct mirror_handle *handle)
 {

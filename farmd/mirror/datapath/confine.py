@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 import sys
+import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,12 +17,16 @@ from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.mirror.datapath.native import library
 
-SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
+SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl/openssl.cnf", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
 """What the confined process can still read, and not write. It needs the boot id from /proc/sys.
 
 Not all of /proc/self: `exe` and `map_files` lead to Python and its libraries on the host's mounts, which take writes.
+Not all of /etc/ssl: it has the server's private keys.
 """
 _NEW_PIDS = 0x20000000
+_LINE_BYTES = 4096
+
+_log = logging.getLogger(__name__)
 
 
 def start_in_pid_namespace(
@@ -44,13 +50,32 @@ def start_in_pid_namespace(
         return own.submit(start).result()
 
 
-def confine(root: int, records: int = -1, readable: tuple[Path, ...] = ()) -> None:
+def pipe_to_log() -> int:
+    """A descriptor for `confine`'s `log`. This process logs each line that is written to it. The caller closes it."""
+    reading, writing = os.pipe()
+
+    def pass_on() -> None:
+        with open(reading, "rb") as pipe:
+            while line := pipe.readline(_LINE_BYTES):
+                _log.warning("the receiving process says: %s", repr(line.rstrip())[2:-1])
+
+    threading.Thread(target=pass_on, name="mirror-log", daemon=True).start()
+    return writing
+
+
+def confine(root: int, records: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
     """From now on this process can write only below the directories `root` and `records`.
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
     numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
     it must end.
+
+    Of its other descriptors only pipes and sockets stay usable, so it loses a log that is a file. `log` becomes its
+    standard output and error. It keeps the locks (flock) of files that it had opened for reading and writing.
     """
+    if log is not None:
+        os.dup2(log, 1)
+        os.dup2(log, 2)
     ffi, lib = library()
     code = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]
     places = {str(path) for path in (*map(Path, SYSTEM), *code, *readable) if path != Path("/")}

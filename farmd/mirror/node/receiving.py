@@ -3,7 +3,8 @@
 
 Orders:
 
-- `confine`: from now on the process can write only to the copy and its own records.
+- `confine`: from now on the process can write only to the copy and its own records. It may carry a pipe, which
+  replaces the log.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
@@ -56,7 +57,7 @@ class Receiving:
         self._resync: socket.socket | None = None
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
         self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
-            "confine": lambda order, _: confine(order["root"], order["records"], tuple(map(Path, order["readable"]))),
+            "confine": _confine,
             "names": self._take_names,
             "pass": self._begin_pass,
             "pace-pass": self._pace_pass,
@@ -165,6 +166,10 @@ class Receiving:
             return {"type": "ended", "code": code, "text": text}
         except FarmError as error:
             return {"type": "ended", "code": -1, "text": str(error)}
+
+
+def _confine(order: Message, fds: list[int]) -> None:
+    confine(order["root"], order["records"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
 
 
 def _keys(order: Message) -> Keys | None:

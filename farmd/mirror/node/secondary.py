@@ -29,13 +29,14 @@ from contextlib import suppress
 from typing import Any
 
 from farmd.base.errors import FarmError, Refused
-from farmd.base.handles import through
+from farmd.base.handles import scoped, through
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.datapath.confine import pipe_to_log
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.nodejournal import NodeJournal
@@ -213,7 +214,8 @@ class SecondarySide:
                 child = await self._take_child()
                 keys = [self._config.keys] if self._config.keys else []
                 try:
-                    await child.do("confine", root=self._root, records=self._records, readable=keys)
+                    with scoped(pipe_to_log()) as log:
+                        await child.do("confine", log, root=self._root, records=self._records, readable=keys)
                 except FarmError:
                     await child.end()
                     raise
