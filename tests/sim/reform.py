@@ -15,7 +15,7 @@ from farmd.model.view import ConfigId
 from tests.sim import storm
 from tests.sim.host import Service
 from tests.sim.storm import CALM_NS, STORM_NS, Outcome, Storm
-from tests.sim.world import MS, SECOND, SIM_FAST, SIM_TIMING, Farm, File, World
+from tests.sim.world import MS, SIM_FAST, SIM_TIMING, Farm, File, World
 
 SPARE = 3
 
@@ -119,36 +119,3 @@ class Reform(Storm):
 def ride(seed: int, farm: Farm | None = None) -> Outcome:
     """One seed from formation to healing, as `storm.ride`."""
     return storm.ride(seed, farm or draw_farm(seed), Reform)
-
-
-def divorce(seed: int) -> str | None:
-    """Aimed at the roll: all voters are replaced in one go, and a majority of the old ones does not hear of it.
-
-    How it went wrong, if it did.
-    """
-    world = World(seed, Farm(3, spare=3))
-    rng = world.random
-    for name in sorted(world.nodes):
-        world.boot(name)
-    world.run(3 * SECOND)
-    # Two old voters that hear each other; the new ones hear neither them nor, perhaps, their heartbeats before.
-    left = frozenset(rng.sample(sorted(world.nodes), 2))
-    new = world.everyone - world.nodes
-    apart = {(a, b) for a in left for b in world.everyone - left}
-    world.file = replace(world.file, id=ConfigId(2), nodes=world.everyone, voters=new)
-    for name in sorted(world.everyone):
-        world.give(name, world.settings(name))
-        world.boot(name)
-    until_ns = world.now_ns + 4 * SECOND
-    while world.now_ns < until_ns:
-        world.run(world.now_ns + MS // 10)
-        rolls = [host.node._state.view.roll for host in world.hosts.values() if host.node is not None]
-        if any(roll is not None and new in roll.lists for roll in rolls):
-            break
-    world.run(world.now_ns + rng.randrange(3 * MS))
-    world.network.cut |= apart | {(b, a) for a, b in apart}
-    try:
-        world.run(world.now_ns + 3 * SECOND)
-    except AssertionError as problem:
-        return str(problem)
-    return None
