@@ -88,7 +88,7 @@ messages: st.SearchStrategy[ClusterMessage] = (
     | st.builds(Promise, ballots, flags, planes)
     | st.builds(Start, ballots, planes)
     | st.builds(Goodbye, boots)
-    | st.builds(Ask, request_ids, requests)
+    | st.builds(Ask, request_ids, requests, u32)
 )
 
 

@@ -20,7 +20,7 @@ from farmd.cluster.protocol.messages import (
     Propose,
     Start,
 )
-from farmd.cluster.protocol.requests import Drain, Leave, RequestId
+from farmd.cluster.protocol.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.settings import Settings
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.view import NO_BALLOT, successor
@@ -413,6 +413,11 @@ class TestRequests:
         assert [event.type for event in play.events()][-1] is EventType.REQUEST_DONE
         assert play.wait(1000).silent_about(Ask)
 
+    def test_a_request_that_changes_nothing_waits_for_no_view_of_an_older_release(self) -> None:
+        """Such a proposer would make none. The peers here do not say that they remember requests."""
+        play = Playbook().serving().request(Ready(N0))
+        assert [event.type for event in play.events()] == [EventType.REQUEST_DONE]
+
     def test_a_request_that_nobody_carries_out_expires_with_an_event(self) -> None:
         play = Playbook().serving().request(Drain(N0))
         expired = [event for event in play.wait(11_000).events() if event.type is EventType.REQUEST_EXPIRED]
@@ -445,6 +450,6 @@ def test_settings_that_make_no_farm_are_refused() -> None:
 def test_a_drain_that_was_only_for_leaving_ends_with_it() -> None:
     before = replace(view(1), drained=frozenset({N1}))
     for ready, drained in ((True, set[NodeId]()), (False, {N1})):
-        wishes = fold(before, [Ask(RequestId(N1, BOOTS[N1], 1), Leave(ready))])
+        wishes = fold(before, (), [Ask(RequestId(N1, BOOTS[N1], 1), Leave(ready))])
         assert wishes.leaving == {N1}
         assert wishes.drained == drained

@@ -1,15 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests of people on their way into a view: ours (`Asker`), and those that reached us as proposer (`Inbox`)."""
+"""Requests of people on their way into a view: ours (`Asker`), and those that reached us as proposer (`Inbox`).
+
+Each view names the last request of each node that it or an earlier view has carried out (`Propose.answered`). Every
+proposer builds on that, as it builds on the drains and weights. So whatever is lost, late or repeated:
+
+1. A request is carried out at most once: a proposer takes only what is later than the request that its view names.
+2. The requests of one node keep their order: each names the one that it waits for (`Ask.after`).
+3. A request that is done is before all that any node asks for afterwards. Done means that a started view names it. So
+   a request that changes nothing needs a view, too: the view that the asking node has may be old.
+
+A proposer of an older release forgets the requests of earlier views. So this holds once all nodes are upgraded.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from farmd.cluster.protocol.commands import EventType, Send
 from farmd.cluster.protocol.fitness import Hindered
 from farmd.cluster.protocol.messages import Ask
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, Request, RequestId, SetWeight
+from farmd.cluster.protocol.requests import PROMPT_NS, Drain, Leave, Ready, Request, RequestId, SetWeight, carried_out
 from farmd.cluster.protocol.settings import FAR_NS
 from farmd.cluster.protocol.state import State
 from farmd.model.nodes import NodeId
@@ -20,7 +31,6 @@ REQUEST_LIFE_NS = 10_000_000_000
 LEAVE_LIFE_NS = 3_000_000_000
 """A node that cannot leave in order by then leaves all the same."""
 _INBOX_LIFE_NS = 2_000_000_000
-_MOST_IN_ONE_VIEW = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,12 +41,15 @@ class Wishes:
     weights: tuple[bytes, ...]
     leaving: frozenset[NodeId]
     answered: tuple[RequestId, ...]
+    """See `Propose.answered`."""
     hindered: Hindered = ()
+    is_asked: bool = False
+    """`answered` has a request that the adopted view has not carried out."""
 
     def differ(self, view: View) -> bool:
         """`view` does not say all this yet."""
         said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
-        return not said or bool(self.leaving & view.members)
+        return not said or self.is_asked
 
 
 def describe(state: State, node: NodeId, request: Request) -> str:
@@ -52,29 +65,43 @@ def describe(state: State, node: NodeId, request: Request) -> str:
             return f"let {state.name(node)} leave"
 
 
-def carried_out(view: View, node: NodeId, request: Request) -> bool:
-    """`view` already says what `request` of `node` wants."""
-    match request:
-        case Drain(target):
-            return target in view.drained
-        case Ready(target):
-            return target not in view.drained
-        case SetWeight(target, weight, None):
-            return all(table[target] == weight for table in view.weights)
-        case SetWeight(target, weight, group):
-            return group is not None and view.weights[group][target] == weight
+def _by_node(answered: Iterable[RequestId]) -> dict[NodeId, RequestId]:
+    """The last request of each node. A view of an older release may name several."""
+    return {key.node: key for key in sorted(answered)}
+
+
+def _is_answered(key: RequestId, last: RequestId | None) -> bool:
+    """`last` is the request `key`, or a later one of the same engine."""
+    return last is not None and last.boot == key.boot and last.number >= key.number
+
+
+def _is_present(state: State, key: RequestId) -> bool:
+    """The engine that asks has adopted our view, so it is not older than the engine whose request that view names."""
+    if key.node == state.me:
+        return key.boot == state.boot
+    peer = state.peers[key.node]
+    return peer.boot == key.boot and peer.ballot == state.view.ballot
+
+
+def _is_sensible(state: State, ask: Ask) -> bool:
+    """The configuration in force has the node and the group."""
+    match ask.request:
+        case SetWeight(node, _, group):
+            return node in state.settings.nodes and (group is None or group < len(state.view.weights))
+        case Drain(node) | Ready(node):
+            return node in state.settings.nodes
         case Leave():
-            return node not in view.members
+            return ask.id.node in state.settings.everyone
 
 
-def fold(view: View, asks: Iterable[Ask]) -> Wishes:
-    """What `view` becomes when `asks` are applied in order."""
+def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wishes:
+    """What `view`, which has `answered` these requests, becomes when `asks` are applied in order."""
     drained: set[NodeId] = set(view.drained)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
-    answered = []
+    last = _by_node(answered)
     for ask in asks:
-        answered.append(ask.id)
+        last[ask.id.node] = ask.id
         match ask.request:
             case Drain(node):
                 drained.add(node)
@@ -88,7 +115,7 @@ def fold(view: View, asks: Iterable[Ask]) -> Wishes:
                 if ready:
                     drained.discard(ask.id.node)
     tables = tuple(bytes(table) for table in weights)
-    return Wishes(frozenset(drained), tables, frozenset(leaving), tuple(answered), view.hindered)
+    return Wishes(frozenset(drained), tables, frozenset(leaving), tuple(last.values()), view.hindered, bool(asks))
 
 
 class Inbox:
@@ -98,47 +125,45 @@ class Inbox:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
 
     def put(self, now_ns: int, ask: Ask) -> None:
-        """Take a request in. A repeated request is renewed, and keeps its place among the requests of its node."""
-        first = self._asks.pop(ask.id, None)
+        """Take a request in. A repeated request is renewed, and keeps its place."""
+        self._asks = {key: one for key, one in self._asks.items() if now_ns - one[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
-        if first is not None:
-            self._asks = dict(sorted(self._asks.items(), key=lambda item: item[0].number))
-
-    def drop_answered(self, state: State) -> None:
-        """Forget what the view has carried out. The next view may undo it at once, and no longer names it."""
-        for key in state.answered if state.started else ():
-            self._asks.pop(key, None)
 
     def wishes(self, state: State, now_ns: int) -> Wishes:
-        """What the next view should say; requests that are old, answered or carried out are dropped."""
-        view, answered = state.view, state.answered if state.started else ()
+        """What the next view should say. Requests that are old, or that a started view has answered, are dropped."""
+        view = state.view
         if not self._asks:
-            return Wishes(view.drained, view.weights, frozenset(), (), view.hindered)
+            return Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered)
+        done = _by_node(state.answered if state.started else ())
         self._asks = {
-            key: (at, ask)
-            for key, (at, ask) in self._asks.items()
-            if now_ns - at <= _INBOX_LIFE_NS and key not in answered and self._sensible(state, ask)
+            key: (at_ns, ask)
+            for key, (at_ns, ask) in self._asks.items()
+            if now_ns - at_ns <= _INBOX_LIFE_NS and not _is_answered(key, done.get(key.node))
         }
-        pending = [ask for _, ask in self._asks.values()]
-        if state.started and not fold(view, pending).differ(view):
-            self._asks.clear()
-            pending = []
-        return fold(view, pending[:_MOST_IN_ONE_VIEW])
+        return fold(view, state.answered, [ask for ask in self._due(state) if _is_sensible(state, ask)])
 
-    @staticmethod
-    def _sensible(state: State, ask: Ask) -> bool:
-        match ask.request:
-            case SetWeight(node, _, group):
-                return node in state.settings.nodes and (group is None or group < len(state.view.weights))
-            case Drain(node) | Ready(node):
-                return node in state.settings.nodes
-            case Leave():
-                return ask.id.node in state.settings.everyone
+    def _due(self, state: State) -> Iterator[Ask]:
+        """The requests whose turn it is, in the order of their arrival; those of one node by their numbers."""
+        last = _by_node(state.answered)
+        queues: dict[NodeId, list[RequestId]] = {}
+        for key in sorted(self._asks, reverse=True):
+            queues.setdefault(key.node, []).append(key)
+        for arrived in self._asks:
+            key = queues[arrived.node].pop()
+            ask, before = self._asks[key][1], last.get(key.node)
+            if before is not None and before.boot == key.boot:
+                is_due = ask.after <= before.number < key.number
+            else:
+                is_due = not ask.after and _is_present(state, key)
+            if is_due:
+                last[key.node] = key
+                yield ask
 
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
     ask: Ask
+    since_ns: int
     until_ns: int
     attempts: int
     next_ns: int
@@ -164,6 +189,18 @@ def _is_led(state: State, now_ns: int) -> bool:
     )
 
 
+def _is_done(state: State, now_ns: int, ask: Ask) -> bool:
+    """Whether the adopted view, which has started, has carried out our request."""
+    is_said = carried_out(state.view, state.me, ask.request)
+    if isinstance(ask.request, Leave):  # A node that is no member needs no view to leave.
+        return is_said
+    # For engines up to commit 305deb90: as proposers they make no view for a request that changes nothing.
+    heard = (peer.last for node, peer in state.peers.items() if state.alive(now_ns, node))
+    if any(last is not None and not last.remembers for last in heard):
+        return is_said or ask.id in state.answered
+    return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_sensible(state, ask)
+
+
 class Asker:
     """Our own requests: asked again until a started view carries them, or given up with an event."""
 
@@ -177,15 +214,15 @@ class Asker:
         self._number += 1
         key = RequestId(state.me, state.boot, self._number)
         life_ns = LEAVE_LIFE_NS if isinstance(request, Leave) else REQUEST_LIFE_NS
-        self._wanted[key] = _Wanted(Ask(key, request), now_ns + life_ns, 0, now_ns, is_lasting)
+        self._wanted[key] = _Wanted(Ask(key, request), now_ns, now_ns + life_ns, 0, now_ns, is_lasting)
 
     def step(self, state: State, now_ns: int, inbox: Inbox) -> None:
         """Notice what has been carried out, give up what is too old, ask again for the rest."""
-        inbox.drop_answered(state)
         for key, wanted in list(self._wanted.items()):
             request = wanted.ask.request
             what = describe(state, state.me, request)
-            if state.started and (key in state.answered or carried_out(state.view, state.me, request)):
+            is_late = wanted.is_lasting and now_ns - wanted.since_ns >= PROMPT_NS
+            if state.started and _is_done(state, now_ns, wanted.ask):
                 del self._wanted[key]
                 epoch = state.view.epoch
                 state.tell(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
@@ -193,7 +230,7 @@ class Asker:
                 del self._wanted[key]
                 text = f"given up, as the others have served meanwhile: {what}"
                 state.tell(EventType.REQUEST_EXPIRED, text, request=what)
-            elif (wanted.has_waited or now_ns >= wanted.until_ns) and wanted.is_lasting and not _is_led(state, now_ns):
+            elif is_late and not _is_led(state, now_ns):
                 # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
                 next_ns = now_ns + 2 * state.settings.timing.heartbeat_ns
                 self._wanted[key] = replace(wanted, until_ns=now_ns + REQUEST_LIFE_NS, next_ns=next_ns, has_waited=True)
@@ -210,17 +247,23 @@ class Asker:
 
     def _ask(self, state: State, now_ns: int, wanted: _Wanted, inbox: Inbox) -> None:
         """Send it to the lowest voter that may propose; from the third attempt on, to all nodes."""
+        number = wanted.ask.id.number
+        ask = replace(wanted.ask, after=max((key.number for key in self._wanted if key.number < number), default=0))
         if state.voting:
-            inbox.put(now_ns, wanted.ask)
+            inbox.put(now_ns, ask)
         leader = next((node for node, peer in state.peers.items() if peer.proposes and state.alive(now_ns, node)), None)
         if wanted.attempts >= 2 or leader is None:
-            state.out.append(Send(None, wanted.ask))
+            state.out.append(Send(None, ask))
         elif not (state.proposes(now_ns) and state.me < leader):
-            state.out.append(Send(leader, wanted.ask))
+            state.out.append(Send(leader, ask))
 
     def next_ns(self) -> int:
         """When to step again."""
         return min((min(wanted.next_ns, wanted.until_ns) for wanted in self._wanted.values()), default=FAR_NS)
+
+    def is_asking(self) -> bool:
+        """Any request is on its way."""
+        return bool(self._wanted)
 
     def is_leaving(self) -> bool:
         """A Leave is on its way."""

@@ -221,3 +221,5 @@ class NodeStatus:
     founded: bool
     """This node has a roll on its disk. Until then the farm's first view needs every server."""
     voters: RollStatus
+    is_asking: bool
+    """A request that this node got is neither carried out nor given up yet."""

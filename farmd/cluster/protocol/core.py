@@ -307,7 +307,7 @@ class Node:
 
     def status(self, now_ns: int) -> NodeStatus:
         """A frozen picture of this node."""
-        return self._member_states.status(self._state, now_ns)
+        return self._member_states.status(self._state, now_ns, is_asking=self._asker.is_asking())
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the node contradicts itself (for tests and simulation)."""

@@ -98,6 +98,8 @@ class Heartbeat:
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
     writing: bool = False
     """It waits for its disk to take a roll. Only `status` reads this: it tells people whose disk holds a change up."""
+    remembers: bool = False
+    """Its views keep the requests that earlier views have answered. Engines up to commit 305deb90 do not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +140,7 @@ class Propose:
     view: View
     started: bool
     answered: tuple[RequestId, ...]
-    """Requests that this view carries out."""
+    """The last request of each node that this view or an earlier one has carried out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +180,8 @@ class Ask:
 
     id: RequestId
     request: Request
+    after: int = 0
+    """The number of the same engine's request that must be carried out first; 0: none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +203,7 @@ _HEARD = struct.Struct(">BII?")
 _REMAINING = struct.Struct(">BI")
 _REQUEST_ID = struct.Struct(">BQI")
 _REQUEST = struct.Struct(">BBBB")
+_AFTER = struct.Struct(">I")
 _VIEW = struct.Struct(">BQQB")
 _MAC_BYTES, _MAX_MACS = 6, 8
 _NO_GROUP = 255
@@ -206,6 +211,7 @@ _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 64
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
+    "remembers",
 )  # fmt: skip
 _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
@@ -326,7 +332,7 @@ def _ask(message: Ask) -> bytes:
     weight = int(request.ready) if isinstance(request, Leave) else weight
     kind = _REQUEST_KINDS.index(type(request))
     body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group)
-    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body
+    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body + _AFTER.pack(message.after)
 
 
 def _read_ask(reader: Reader) -> Ask:
@@ -335,11 +341,12 @@ def _read_ask(reader: Reader) -> Ask:
     if kind >= len(_REQUEST_KINDS) or weight > MAX_WEIGHT or (group >= MAX_GROUPS and group != _NO_GROUP):
         raise WireError(f"a request of kind {kind}, weight {weight}, group {group}")
     wanted = _REQUEST_KINDS[kind]
+    after = int.from_bytes(reader.rest()[: _AFTER.size], "big")  # An older release sends none.
     if wanted is Leave:
-        return Ask(asked, Leave(flag_of(weight)))
+        return Ask(asked, Leave(flag_of(weight)), after)
     if wanted is SetWeight:
-        return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group))
-    return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)))
+        return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group), after)
+    return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)
 
 
 def encode(message: ClusterMessage) -> bytes:

@@ -145,7 +145,7 @@ def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[Nod
 def unchanged(state: State) -> NextView:
     """The adopted view as it is."""
     view = state.view
-    wishes = Wishes(view.drained, view.weights, frozenset(), (), view.hindered)
+    wishes = Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered)
     return NextView(view.members, wishes, NEVER_NS, view.config_id, view.lacking)
 
 

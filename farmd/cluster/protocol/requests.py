@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people may ask of the farm, on any node. A request is idempotent: asked twice it does no more than once."""
+"""What people may ask of the farm, on any node. `asking.py` brings each request into a view."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from farmd.model.nodes import BootId, NodeId
+from farmd.model.view import View
+
+PROMPT_NS = 2_000_000_000
+"""A person's command waits this long for a view to carry its request out. Then the person may order other things."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,3 +52,18 @@ class RequestId:
     node: NodeId
     boot: BootId
     number: int
+
+
+def carried_out(view: View, node: NodeId, request: Request) -> bool:
+    """`view` already says what `request` of `node` wants."""
+    match request:
+        case Drain(target):
+            return target in view.drained
+        case Ready(target):
+            return target not in view.drained
+        case SetWeight(target, weight, None):
+            return all(table[target] == weight for table in view.weights)
+        case SetWeight(target, weight, group):
+            return group is not None and group < len(view.weights) and view.weights[group][target] == weight
+        case Leave():
+            return node not in view.members

@@ -37,7 +37,7 @@ class MemberStates:
             if self._since.get(node, (None, 0))[0] is not now:
                 self._since[node] = (now, now_ns)
 
-    def status(self, state: State, now_ns: int) -> NodeStatus:
+    def status(self, state: State, now_ns: int, *, is_asking: bool) -> NodeStatus:
         """A frozen picture."""
         self.note(state, now_ns)
         late = frozenset(node for node, since_ns in self._writing_since_ns.items() if now_ns - since_ns >= _WRITE_NS)
@@ -52,6 +52,7 @@ class MemberStates:
             peers=tuple(self._peer(state, now_ns, node) for node in sorted(state.settings.everyone)),
             founded=state.disk is not None,
             voters=RollStatus(state.view.roll, self._differs_since_ns, late),
+            is_asking=is_asking,
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
