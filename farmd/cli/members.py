@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, PeerError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.cluster import give_up_lost, invitation
 from farmd.cli.configuration import AloneOption, change, not_in_force, patient_client, wait_for_voters, wait_in_force
@@ -58,7 +58,7 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
             give_up_lost(session)
         # The last other server has no clients any more, and nobody else could change anything.
         alone_now = alone or (not others and member["state"] not in SILENT)
-        with _half_done(node):
+        with _half_done(node), _or_keep(session, member):
             change(session, is_quiet=True, remove=node, alone=alone_now)
     with _half_done(node):
         _rekey(session, others, alone=alone)
@@ -116,6 +116,22 @@ def _half_done(node: str) -> Iterator[None]:
     except (PeerError, TimedOut) as error:
         step = f"{error.next_step}. {node} is out only when this has ended: then run `farmctl remove {node}` again"
         raise type(error)(error.subject, error.cause, step) from error
+
+
+@contextmanager
+def _or_keep(session: Session, member: MemberData) -> Iterator[None]:
+    """If the removal is refused, end the drain that was only for it. `member` is as it was before that drain."""
+    node, was_drained_for_it = member["name"], member["state"] == MemberState.UP and member["role"] != Role.WITNESS
+    try:
+        yield
+    except Refused:
+        if was_drained_for_it:
+            note(f"{node} is not removed: {session.client().ready(node).data['text']}")
+        raise
+    except FarmError:
+        if was_drained_for_it:
+            note(f"{node} stays drained. If it is still a member and shall serve, run `farmctl ready {node}`")
+        raise
 
 
 def _members(session: Session, node: str) -> tuple[MemberData, Sequence[MemberData]]:
