@@ -113,6 +113,9 @@ def leave(
 
     To cut no connection, first run `farmctl drain`, which waits for the last one. Refused if the nodes that stay could
     not go on: too few of them vote, or none serves. If that comes about while this node waits, it stays.
+
+    While it waits, `farmctl ready` on any node keeps it in the farm. Only its own `status` shows the wait: the others
+    show a drain. If all other nodes are drained, it takes new clients until it leaves.
     """
     client = session.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)

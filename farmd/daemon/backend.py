@@ -9,16 +9,18 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.inforce import LocalConfigs
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_groups, refuse_dark_leave
+from farmd.daemon.requesting import carry_out
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.daemon.status import LocalFacts, farm_status
 from farmd.daemon.supervisor import EngineSupervisor
@@ -98,17 +100,15 @@ class DaemonBackend(ServerBackend):
         if not force:
             movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
             refuse_dark_drain(self._config, report, target, movable)
-        await self._engine.ask("request", kind="drain", member=target.id, lasting=True)
         why = f": {reason}" if reason else ""
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
         if target.id == self._config.me.id:
             await self.departure.keep_drain()
-        elif report.view is not None and target.id in report.view.drained:
-            await self._give_notice(target, drained=True)
-        text = f"{member} takes no new clients from the next view on"
-        return Operation(accepted=True, text=text)
+        done = await self._order(f"{member} takes no new clients", kind="drain", member=target.id)
+        await self._give_notice(target, report, drained=True)
+        return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
         """End the drain of `member`. `alone`: it shall serve though most voters are lost."""
@@ -117,16 +117,25 @@ class DaemonBackend(ServerBackend):
             return await self._go_on_alone(target)
         if target.id == self._config.me.id:
             self.departure.take_back()
-        await self._engine.ask("request", kind="ready", member=target.id, lasting=True)
+        report = await self._engine.report()
         self._events.append("ready.requested", f"{member} is to serve again", {"member": member})
-        if target.id != self._config.me.id:
-            await self._give_notice(target, drained=False)
-        return Operation(accepted=True, text=f"{member} takes its share again from the next view on")
+        done = await self._order(f"{member} takes its share again", kind="ready", member=target.id)
+        await self._give_notice(target, report, drained=False)
+        return done
 
-    async def _give_notice(self, target: Member, *, drained: bool) -> None:
-        """Tell `target` of a drain or a `ready`, if it answers. It may wait to leave, and see neither in a view."""
+    async def _order(self, text: str, **order: Any) -> Operation:
+        """Carry a person's order out, and answer with `text`. The answer says so if the order still waits."""
+        if await carry_out(self._engine, **order, lasting=True) is not None:
+            return Operation(accepted=True, text=text)
+        step = "Watch `farmctl status`. To take the order back meanwhile, use this server"
+        return Operation(accepted=True, text=f"ordered, but not carried out yet: {text}. {step}")
+
+    async def _give_notice(self, target: Member, before: EngineReport, *, drained: bool) -> None:
+        """Tell another node of a drain or a `ready` that has changed no view, if it answers. It may wait to leave."""
+        if target.id == self._config.me.id or before.view is None or (target.id in before.view.drained) != drained:
+            return
         with suppress(FarmError):
-            if any(peer.id == target.id and peer.state not in SILENT for peer in (await self._engine.report()).peers):
+            if any(peer.id == target.id and peer.state not in SILENT for peer in before.peers):
                 await self._nodes.call(target.name, "POST", "/v1/leave/drain", {"wanted": drained}, within_s=_NOTICE_S)
 
     async def take_notice(self, *, drained: bool) -> Operation:
@@ -134,7 +143,8 @@ class DaemonBackend(ServerBackend):
         if not self.departure.is_waiting:
             return Operation(accepted=False, text=f"{self.name} does not wait to leave")
         if not drained:
-            return await self.ready(self._config.me.name)
+            self.departure.take_back()
+            return Operation(accepted=True, text=f"{self.name} stays in the farm")
         await self.departure.keep_drain()
         return Operation(accepted=True, text=f"{self.name} stays drained when it comes back")
 
@@ -154,14 +164,13 @@ class DaemonBackend(ServerBackend):
         if weight == 0:
             report = await self._engine.report()
             refuse_dark_groups(self._config, report, target.id, f"give {member} the weight 0", force="")
-        order = {"member": target.id, "weight": weight, "group": index}
-        await self._engine.ask("request", kind="weight", **order, lasting=True)
         where = f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
-        return Operation(accepted=True, text=f"{text} from the next view on")
+        order = {"member": target.id, "weight": weight, "group": index}
+        return await self._order(f"{member} has the weight {weight}{where}", kind="weight", **order)
 
     async def explain(self, question: Question) -> Explanation:
         """Which node serves this client, checked against the verdict of the loaded filter."""
@@ -183,7 +192,9 @@ class DaemonBackend(ServerBackend):
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
-        return Operation(accepted=True, text=f"{self.name} takes no new clients, and leaves {when}")
+        if await self.departure.has_drained():
+            return Operation(accepted=True, text=f"{self.name} takes no new clients, and leaves {when}")
+        return Operation(accepted=True, text=f"{self.name} is not drained, and leaves {when}")
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id

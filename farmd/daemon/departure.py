@@ -16,6 +16,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.part import TellEvent
 from farmd.daemon.refusals import refuse_dark_leave
+from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT, MemberState
@@ -23,11 +24,11 @@ from farmd.modules.memory import boot_id
 
 _LOOK_S = 0.25
 _MARK = "departs"
-"""A file in the state folder. It exists while this node has drained itself in order to leave. It holds the server's
-boot id, the deadline in CLOCK_BOOTTIME nanoseconds, `_KEPT` if a person has ordered a drain since, and `_FORCED` if
-the order was that.
+"""A file in the state folder. It exists while this node waits to leave. It holds the server's boot id, the deadline in
+CLOCK_BOOTTIME nanoseconds, `_KEPT` if the departure has no drain of its own to end, `_SERVES` if the node could not be
+drained, and `_FORCED` if the order was that.
 """
-_KEPT, _FORCED = " kept", " forced"
+_KEPT, _SERVES, _FORCED = " kept", " serves", " forced"
 _TURN_S = 1.0
 """Nodes that are to leave together go by their numbers, this far apart: each must see the one before go."""
 _READY = "`farmctl ready` has ended its drain"
@@ -83,9 +84,11 @@ class Departure:
         """The node was drained only for this departure, so it must not be drained when it comes back."""
         self._until_ns = self._handed_over_ns = 0
         """When the node leaves though it has connections, and when though it has a module that could move."""
-        self._was_drained = False
-        """A view has shown this node as drained since the order to leave."""
+        self._drained_epoch: int | None = None
+        """The first view that has shown this node as drained since the order to leave."""
         self._is_forced = False
+        self._has_looked = asyncio.Event()
+        self._written = ""
 
     def begin(self, within_s: float, *, force: bool = False) -> None:
         """Drain for so many seconds at most, then leave; with `force` even if nobody serves then. Returns at once."""
@@ -93,8 +96,15 @@ class Departure:
             self._task.cancel()
         self._until_ns = boot_ns() + round(within_s * 1e9)
         self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
-        self._was_drained, self._is_forced = False, force
+        self._drained_epoch, self._is_forced = None, force
+        looked = self._has_looked = asyncio.Event()
         self._task = asyncio.create_task(self._go(), name="departure")
+        self._task.add_done_callback(lambda _: looked.set())
+
+    async def has_drained(self) -> bool:
+        """Wait until the departure has drained this node, or could not. After a drain, each `ready` shows in a view."""
+        await self._has_looked.wait()
+        return self._drained_epoch is not None
 
     def go_on(self) -> None:
         """Resume a departure that a restart of farmd interrupted."""
@@ -102,7 +112,8 @@ class Departure:
             mark = self._mark.read_text()
             self._drained_by_us = _KEPT not in mark
             self.begin(rest_s, force=mark.endswith(_FORCED))
-            self._was_drained = True  # If the drain is over, somebody has ended it while farmd was away.
+            if _SERVES not in mark:
+                self._drained_epoch = 0  # If the drain is over, somebody has ended it while farmd was away.
 
     @property
     def is_waiting(self) -> bool:
@@ -114,6 +125,11 @@ class Departure:
         if self._task is not None and self.is_waiting:
             self._task.cancel()
             self._stay(_READY)
+
+    def note_ready(self, epoch: int) -> None:
+        """The view `epoch` has ended a drain of this node. Another drain may follow before the next look."""
+        if self._drained_epoch is not None and epoch > self._drained_epoch:
+            self.take_back()
 
     async def keep_drain(self) -> None:
         """A person has ordered a drain of this node, so the drain shall outlast the departure."""
@@ -148,8 +164,11 @@ class Departure:
                     break
             if self._left_ns() <= 0:
                 break
+            self._has_looked.set()
             await asyncio.sleep(_LOOK_S)
+        self._has_looked.set()
         if not self._is_forced and (why := await self._why_needed()):
+            self._drained_epoch = None  # The `ready` that follows is not a person's.
             if self._drained_by_us and why != _READY:
                 with suppress(FarmError):
                     await self._engine.ask("request", kind="ready", member=self._me, lasting=True)
@@ -183,7 +202,7 @@ class Departure:
         return ""
 
     def _stay(self, why: str) -> None:
-        self._drained_by_us = False
+        self._drained_by_us, self._written = False, ""
         self._mark.unlink(missing_ok=True)
         self._tell("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
 
@@ -191,24 +210,36 @@ class Departure:
         """Whether a person has ended the drain, on any node."""
         if report.view is None or self._me not in report.view.members:
             return False
-        was_drained, self._was_drained = self._was_drained, self._me in report.view.drained
-        return was_drained and not self._was_drained
+        if self._me not in report.view.drained:
+            return self._drained_epoch is not None
+        if self._drained_epoch is None:
+            self._drained_epoch = report.view.epoch
+        return False
 
     async def _is_free(self, report: EngineReport) -> bool:
         """Whether no connection is left here. Drains the node if it is not drained yet. Raises FarmError."""
-        if report.view is None or self._me not in report.view.members:
+        view = report.view
+        if view is None or self._me not in view.members:
             return True
-        if self._me in report.view.drained:
-            return any(peer.id == self._me and peer.state is MemberState.DRAINED for peer in report.peers)
-        others = report.view.members - {self._me}
-        if others and others <= report.view.drained:
-            return True  # The drained nodes serve once this node has left. While it drained, no node would.
+        others = view.members - {self._me}
+        is_last = bool(others) and others <= view.drained  # While this node drained, no node would serve.
+        if self._me in view.drained or is_last:
+            await self._write_mark()
+            mine = [peer for peer in report.peers if peer.id == self._me]
+            if self._me in view.drained:
+                return any(peer.state is MemberState.DRAINED for peer in mine)
+            return not any(peer.connections for peer in mine)
         self._drained_by_us = True
         await self._write_mark()
-        await self._engine.ask("request", kind="drain", member=self._me)
+        if (drained := await carry_out(self._engine, kind="drain", member=self._me)) is not None:
+            self._drained_epoch = drained.epoch
         return False
 
     async def _write_mark(self) -> None:
-        words = f"{'' if self._drained_by_us else _KEPT}{_FORCED if self._is_forced else ''}"
-        with suppress(OSError):
-            await asyncio.to_thread(replace_file, self._mark, f"{boot_id()} {self._until_ns}{words}".encode())
+        """Write the mark if it has changed."""
+        serves = not self._drained_by_us and self._drained_epoch is None
+        words = ("" if self._drained_by_us else _KEPT) + _SERVES * serves + _FORCED * self._is_forced
+        if (text := f"{boot_id()} {self._until_ns}{words}") != self._written:
+            self._written = text
+            with suppress(OSError):
+                await asyncio.to_thread(replace_file, self._mark, text.encode())

@@ -238,6 +238,8 @@ class LocalFarm:
             self._census.wake()
             self._modules.farm_changed()
             self._orders.wake()
+        elif event["type"] == EventType.MEMBER_READY and event["data"]["member"] == self._config.me.id:
+            self.backend.departure.note_ready(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_LOST:
             self._census.lease_lost(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_REGAINED:

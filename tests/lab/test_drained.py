@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import socket
 import time
+from functools import partial
 
 import pytest
 
@@ -94,7 +95,7 @@ def test_of_two_nodes_that_are_to_leave_at_once_one_stays_for_the_majority(make_
 
 
 def test_a_leave_that_waits_follows_orders_that_another_node_gets(make_farm: MakeFarm) -> None:
-    """The views do not show them: `ready` comes between two looks, and `drain` finds the node drained already."""
+    """No view shows the `drain`: it finds the node drained already."""
     farm = make_farm(console=True)
     there = Client(farm.lab.plan.directory / "node1" / "api.sock", node="node2")
     farm.wait("node2 takes orders of node1", lambda: bool(there.status()), seconds=PATIENCE_S)
@@ -111,6 +112,26 @@ def test_a_leave_that_waits_follows_orders_that_another_node_gets(make_farm: Mak
     farm.lab.start("node2")
     farm.wait("node2 is back", lambda: state_of(farm, "node2") in ("up", "drained"), seconds=PATIENCE_S)
     assert state_of(farm, "node2") == "drained"
+
+
+def test_the_last_of_quick_orders_on_several_nodes_counts_without_farm_web(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+
+    def has_stayed(after: int) -> bool:
+        return bool(farm.first_event("node2", "leave.failed", after=after))
+
+    for turn in range(6):
+        orders = ("drain", "ready", "drain") if turn % 2 == 0 else ("ready", "drain", "ready")
+        for place, order in enumerate(orders):
+            getattr(farm.lab.api(NODES[(turn + place) % 3]), order)("node2")
+        assert (state_of(farm, "node2") == "up") == (orders[-1] == "ready")
+    with Connections(farm.lab.plan, 30):
+        for later in (["ready"], ["ready", "drain"]):
+            seen = max(event["id"] for event in farm.events("node2"))
+            farm.lab.api("node2").leave(within_s=60)
+            for order in later:
+                getattr(farm.lab.api("node1"), order)("node2")
+            farm.wait("node2 stays", partial(has_stayed, seen), seconds=10)
 
 
 def state_of(farm: Farm, node: str) -> str:

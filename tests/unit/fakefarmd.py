@@ -137,17 +137,17 @@ class FakeFarmd(ServerBackend):
             raise Refused("drain node1", "no other node would serve", "Bring another node up first, or use --force")
         if target["state"] == "up":
             target["state"] = "draining"
-        return Operation(accepted=True, text=f"{member} takes no new clients from the next view on")
+        return Operation(accepted=True, text=f"{member} takes no new clients")
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
         self.asked.append(("ready", member, *["alone"] * alone))
         self._member(member)["state"] = "up"
-        return Operation(accepted=True, text=f"{member} takes its share again from the next view on")
+        return Operation(accepted=True, text=f"{member} takes its share again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         self.asked.append(("weight", member, weight, group))
         self._member(member)
-        return Operation(accepted=True, text=f"weight {weight} for {member} from the next view on")
+        return Operation(accepted=True, text=f"{member} has the weight {weight}")
 
     async def explain(self, question: Question) -> Explanation:
         client, port, vip = question.client, question.port, question.vip

@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
+from farmd.cli.members import _or_keep
+from farmd.cli.session import Session
 from farmd.model.answers import FarmStatus
 from tests.unit.fakefarmd import Served, line_of, running_farmctl, serving
 
@@ -35,7 +37,7 @@ def test_drain_prints_the_connections_as_they_fall(farm: Served, capsys: pytest.
     assert code == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[:-1] == [
-        "node2 takes no new clients from the next view on",
+        "node2 takes no new clients",
         "node2  DRAINING  12 connections left",
         "node2  DRAINING  3 connections left",
         "node2  DRAINED   0 connections left",
@@ -61,7 +63,7 @@ def test_no_wait_returns_at_once(farm: Served, capsys: pytest.CaptureFixture[str
     farm.backend.draining = [12] * 1000
 
     assert ctl(farm, "drain", "node2", "--no-wait") == 0
-    assert capsys.readouterr().out == "node2 takes no new clients from the next view on\n"
+    assert capsys.readouterr().out == "node2 takes no new clients\n"
 
 
 def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(
@@ -171,7 +173,7 @@ def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> No
     assert ctl(farm, "leave", "--no-wait", "--json") == 0
     assert farm.backend.asked == [("ready", "node2"), ("leave", False, 60)]
     text = capsys.readouterr().out
-    assert text.startswith("node2 takes its share again from the next view on\n{")
+    assert text.startswith("node2 takes its share again\n{")
     assert json.loads(text.partition("\n")[2])["kind"] == "Operation"
 
 
@@ -208,3 +210,14 @@ def test_leave_waits_no_longer_when_the_node_stays_and_says_why(
     for reason in tuple(reasons):
         assert ctl(farm, "leave") == 8
         assert reason in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("before", ["up", "drained"])
+def test_a_refused_removal_leaves_the_node_as_it_was(farm: Served, before: str) -> None:
+    there = farm.backend.current["members"][1]
+    there["state"] = before
+    member = there.copy()
+    there["state"] = "drained"
+    with pytest.raises(Refused), _or_keep(Session(socket=farm.path), member):
+        raise Refused("the configuration", "somebody else is changing it right now", "Wait")
+    assert there["state"] == before

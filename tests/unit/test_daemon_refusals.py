@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import cast
 
 import pytest
@@ -65,12 +66,12 @@ def test_the_last_server_may_not_go() -> None:
         refuse_dark_leave(FARM, replace(report, view=only))
 
 
-def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
-    """At once: while that one drained, nobody would take new clients."""
+def test_drained_servers_take_the_clients_of_the_last_one_that_leaves(tmp_path: Path) -> None:
+    """Without a drain: while that one drained, nobody would take new clients."""
     others_drained = seen({}, drained=frozenset({TWO, THREE}))
     refuse_dark_leave(FARM, others_drained)
 
-    departure = Departure(cast(EngineSupervisor, None), FARM, lambda *_: None)
+    departure = Departure(cast(EngineSupervisor, None), farms.config(tmp_path), lambda *_: None)
     assert asyncio.run(departure._is_free(others_drained))
 
 

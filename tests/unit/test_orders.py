@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
+import pytest
+
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.settings import Orders
@@ -17,12 +19,13 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.departure import Departure, mark_of
 from farmd.daemon.orderkeeper import OrderKeeper
+from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
-from farmd.model.nodes import MemberState
+from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId, weights_table
 from tests.unit import farms
 
-ONE, TWO, _ = farms.NODES
+ONE, TWO, THREE = farms.NODES
 SET = weights_table({ONE: 100, TWO: 50})
 
 
@@ -158,8 +161,7 @@ def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], No
         supervisor = cast(EngineSupervisor, engine)
         before, after = (Departure(supervisor, config, lambda _, text, *__: told.append(text)) for _ in range(2))
         before.begin(0.3, force=force)
-        while not engine.asked:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await before.has_drained()
         assert before._task is not None
         before._task.cancel()
         meanwhile()
@@ -238,3 +240,60 @@ def test_a_drain_that_was_ordered_during_a_leave_outlasts_restarts_and_a_power_l
     mark_of(config).write_text("earlier" + mark_of(config).read_text())
     asyncio.run(OrderKeeper(config, supervisor, ConfigStore(config.state_dir))._look(engine.said))
     assert engine.asked == ["drain"]
+
+
+def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:
+    engine = ObedientEngine()
+    done = engine.said
+    engine.said = replace(done, is_asking=True)
+
+    async def scene() -> None:
+        asyncio.get_running_loop().call_later(0.2, setattr, engine, "said", done)
+        assert await carry_out(cast(EngineSupervisor, engine), kind="ready", member=ONE) == done.view
+        assert not engine.said.is_asking
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("is_drained_again", [False, True])
+def test_a_ready_on_another_node_ends_a_leave_before_its_second_look(tmp_path: Path, is_drained_again: bool) -> None:
+    config, engine = farms.config(tmp_path), ObedientEngine()
+    config.state_dir.mkdir()
+
+    async def scene() -> None:
+        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
+        departure.begin(1)
+        assert await departure.has_drained()
+        assert departure._task is not None
+        assert engine.said.view is not None
+        departure.note_ready(engine.said.view.epoch - 1)
+        await asyncio.sleep(0)
+        assert not departure._task.done(), "that `ready` was before the order to leave"
+        if is_drained_again:
+            departure.note_ready(engine.said.view.epoch + 1)
+        else:
+            await engine.ask("request", "ready")
+        await asyncio.wait([departure._task])
+
+    asyncio.run(scene())
+    assert engine.asked == (["drain"] if is_drained_again else ["drain", "ready"])
+
+
+def with_a_connection(engine: ObedientEngine, drained: frozenset[NodeId]) -> None:
+    report = farms.report(farms.view(drained=drained))
+    engine.said = replace(report, peers=(replace(report.peers[0], connections=1), *report.peers[1:]))
+
+
+@pytest.mark.parametrize("drained", [{ONE}, {TWO, THREE}])
+def test_a_leave_that_drains_nothing_waits_for_connections_and_outlasts_a_restart(
+    tmp_path: Path, drained: set[NodeId]
+) -> None:
+    """A person has drained the node before. Or all others are drained, as by `--node all leave`."""
+    engine = ObedientEngine()
+    with_a_connection(engine, frozenset(drained))
+
+    def still_there() -> None:
+        assert engine.asked == []
+
+    assert leave(engine, farms.config(tmp_path), still_there) == ""
+    assert engine.asked == ["leave"]

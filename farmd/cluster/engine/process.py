@@ -385,6 +385,7 @@ class Engine:
             peers=tuple(map(PeerReport.of, status.peers)),
             founded=status.founded,
             voters=status.voters,
+            is_asking=status.is_asking,
             warnings=self._warnings + self._receiver.warnings(status.peers),
             missing={} if self._listeners is None else dict(self._listeners.missing),
             dropped={str(why): count for why, count in self._channel.counters.items()}
@@ -408,11 +409,8 @@ def main() -> None:
             handover = claim(arguments.heir)
         transport = open_transport(config, newest.ring, start.roll, is_heir=handover is not None)
         asyncio.run(Engine(config, newest.ring, controls, transport, start, handover).run())
-    except FarmError as error:
-        log("engine", "engine.failed", str(error))
-        sys.exit(1)
-    except Exception:
-        log("engine", "engine.failed", traceback.format_exc())
+    except Exception as error:
+        log("engine", "engine.failed", str(error) if isinstance(error, FarmError) else traceback.format_exc())
         sys.exit(1)
 
 

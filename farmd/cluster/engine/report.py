@@ -77,6 +77,8 @@ class EngineReport:
     founded: bool = True
     """False while this node knows of no first view of the farm. That view needs every server."""
     voters: RollStatus = field(default_factory=RollStatus)
+    is_asking: bool = False
+    """A request that this engine got is neither carried out nor given up yet."""
 
 
 def encode_report(report: EngineReport) -> dict[str, Any]:
@@ -112,6 +114,7 @@ def encode_report(report: EngineReport) -> dict[str, Any]:
         "missing": list(report.missing.items()),
         "founded": report.founded,
         "voters": _encode_voters(report.voters),
+        "is_asking": report.is_asking,
     }
 
 
@@ -152,6 +155,7 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
         missing=dict(data["missing"]),
         founded=data["founded"],
         voters=_decode_voters(data.get("voters")),
+        is_asking=data.get("is_asking", False),
     )
 
 
