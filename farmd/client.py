@@ -311,12 +311,12 @@ class Client:
         return TimedOut(
             f"farmd on {self.path}",
             f"it did not answer within {self.timeout_s:g} s{rest}",
-            "Look at farmd's log, or wait longer with --timeout",
+            "See `journalctl -u farmd`, or wait longer with --timeout",
         )
 
     def _unreachable(self, error: OSError) -> FarmError:
         if isinstance(error, FileNotFoundError):
-            cause = "there is no such socket, so farmd does not run or serves another one"
+            cause = "there is no such socket, so farmd does not run, or listens on another socket"
         elif isinstance(error, ConnectionRefusedError):
             cause = "nobody listens on it: farmd is starting, or has stopped"
         else:

@@ -50,7 +50,9 @@ def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str 
     old = accounts.get(name)
     if old is None or not old.is_there:
         if role is None or secret is None:
-            raise NotFound(f"user {name}", "there is none", "See `farmctl user list`, or add it with `user add`")
+            raise NotFound(
+                f"user {name}", "there is no such user", "See `farmctl user list`, or add it with `user add`"
+            )
         old = Account(name, role, secret, 0 if old is None else old.revision)
     new = replace(old, role=role or old.role, secret=secret or old.secret, revision=old.revision + 1)
     return _kept_admin(accounts, dict(accounts) | {name: new})
@@ -60,7 +62,7 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
     """Without this account. Raises NotFound, Refused."""
     old = accounts.get(name)
     if old is None or not old.is_there:
-        raise NotFound(f"user {name}", "there is none", "See `farmctl user list`")
+        raise NotFound(f"user {name}", "there is no such user", "See `farmctl user list`")
     gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.revision // _REMOVAL + 1) * _REMOVAL)
     return _kept_admin(accounts, dict(accounts) | {name: gone})
 

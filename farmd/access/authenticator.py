@@ -94,7 +94,7 @@ class Authenticator:
         name, _, token = text.rpartition(".")
         account = self.accounts.get(name)
         if account is None or not account.is_there or not secrets.is_token(token, account.secret):
-            raise NotPermitted("your token", "it is not good any more", "Make another one with `farmctl user token`")
+            raise NotPermitted("your token", "it is not valid any more", "Make another one with `farmctl user token`")
         return Caller(account.name, account.role)
 
 

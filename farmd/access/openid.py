@@ -53,7 +53,7 @@ def read_provider(folder: Path) -> OpenIdProvider | None:
     values = tables(text, file)
     known = [one.name for one in fields(OpenIdProvider)]
     found = [
-        Mistake((name,), f'"{name}" is no setting of this file, or no text', f"It has {', '.join(known)}.")
+        Mistake((name,), f'"{name}" is an unknown setting, or is not a string', f"It has {', '.join(known)}.")
         for name, value in values.items()
         if name not in known or not isinstance(value, str)
     ]
@@ -114,7 +114,7 @@ async def _place(provider: OpenIdProvider, name: str) -> str:
     found = await _ask("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
     place = str(found.get(name, ""))
     if found.get("issuer") != provider.issuer or not place.startswith("https://"):
-        raise PeerError(provider.issuer, "it does not describe itself as this provider", f"See `issuer` in {FILE}")
+        raise PeerError(provider.issuer, "it names another issuer, or no https:// address", f"See `issuer` in {FILE}")
     return place
 
 

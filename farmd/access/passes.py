@@ -86,13 +86,13 @@ def read_session(
     account = accounts.get(_name(text))
     claims = None if account is None else _opened(ring, _kind(account, address), text)
     if account is None or claims is None or not account.is_there:
-        raise NotPermitted("your session", "it is not good any more", "Log in again")
+        raise NotPermitted("your session", "it is not valid any more", "Log in again")
     session = LoginSession(*claims)
     if address and abs(now_s - session.seen_s) > TICKET_S:
         raise NotPermitted("your ticket", "it is too old", "Log in again")
     watches = account.role is AccessRole.MONITOR
     if now_s - session.began_s > (WATCHING_S if watches else SESSION_S):
-        raise NotPermitted("your session", "it has lasted long enough", "Log in again")
+        raise NotPermitted("your session", "it has expired", "Log in again")
     if not watches and now_s - session.seen_s > IDLE_S:
         raise NotPermitted("your session", f"nobody has used it for {IDLE_S // 60} minutes", "Log in again")
     return account, session

@@ -78,7 +78,9 @@ class LoopingScript:
                 self.text = f"{self._argv[0]} cannot be run: {reason(error)}"
             else:
                 await self._end_of(self._process.pid)
-                self.text = f"{shlex.join(self._argv[:1])} ended with status {self._process.wait()}; it should go on"
+                self.text = (
+                    f"{shlex.join(self._argv[:1])} ended with status {self._process.wait()}, but must keep running"
+                )
             if self.good is False:
                 self._heard_s = time.monotonic()  # "down" stands until the next run has had time to look.
             self.state, self.good = ResourceState.UNKNOWN, None

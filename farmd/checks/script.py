@@ -38,7 +38,7 @@ class ScriptCheck(ModuleProbe):
     async def look(self) -> str:
         """The script's last line."""
         if not os.access(self._path, os.X_OK):
-            raise CheckFailed(f"{self._path.name} cannot be run: it is missing, or no program")
+            raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
         self._group.make()
         command = self._group.command(self._argv)
         process = await asyncio.create_subprocess_exec(

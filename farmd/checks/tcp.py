@@ -67,7 +67,7 @@ async def connect(host: str, port: int, **options: object) -> tuple[asyncio.Stre
         return await asyncio.open_connection(host, port, **options)  # type: ignore[arg-type]
     except ConnectionRefusedError:
         is_local = any(one.port == port and one.address.is_loopback for one in listeners(Protocol.TCP))
-        hint = "; on this server something listens at that port for itself only" if is_local else ""
+        hint = "; a program on this server listens on that port, but only on a loopback address" if is_local else ""
         raise CheckFailed(f"nothing listens on {host}:{port}{hint}") from None
     except ssl.SSLError as error:
         raise CheckFailed(f"{host}:{port} speaks no TLS: {error.reason}") from None

@@ -171,7 +171,7 @@ class CheckWatch:
                     said = isinstance(error, CheckFailed)
                     text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
                     return False, text, isinstance(error, ComingBack)
-                self.text = "farmd cannot look: it lacks file descriptors or memory"
+                self.text = "farmd cannot run the check: farmd lacks file descriptors or memory"
                 await asyncio.sleep(_LACK_S)
 
     async def _pause(self, interval_s: float | None) -> None:

@@ -62,8 +62,9 @@ def restore(
 ) -> None:
     """Make this server a member again, from a backup.
 
-    This is for the day when no server of the cluster is left. Run it on each new server, which must have the address of
-    an old one, and becomes that one. If one server of the cluster is left, run `farmctl replace` there instead.
+    Use this command when no server of the cluster is left. Run it on each new server. The new server must have the
+    address of an old server, and takes the place of that old server. If a server of the cluster is left, run `farmctl
+    replace` there instead.
     """
     from farmd.base.durable import replace_file
     from farmd.config import farmfile

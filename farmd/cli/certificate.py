@@ -14,12 +14,14 @@ from farmd.cli.session import Session, verb
 @verb(any_node=True)
 def certificate(
     session: Session,
-    chain: Annotated[Path, typer.Argument(metavar="CHAIN.pem", help="The certificate, and those that vouch for it")],
-    key: Annotated[Path, typer.Argument(metavar="KEY.pem", help="Its private key, without a password")],
+    chain: Annotated[
+        Path, typer.Argument(metavar="CHAIN.pem", help="The certificate and its intermediate certificates")
+    ],
+    key: Annotated[Path, typer.Argument(metavar="KEY.pem", help="The private key, without a password")],
 ) -> None:
     """Give the console a certificate that browsers know.
 
-    With `--node all` every server gets it. Browsers see it when they come by name.
+    With `--node all` every server gets the certificate. The console uses it when the URL has a host name.
     """
     from farmd.config.tomltext import read_text
 

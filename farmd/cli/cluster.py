@@ -74,9 +74,9 @@ def init(
 
 @verb(any_node=True)
 def invite(session: Session, alone: AloneOption = False) -> None:
-    """Print the command that lets one more server join. It works once, for ten minutes.
+    """Print the command that lets one more server join. That command works once, for ten minutes.
 
-    With --alone the servers that cannot be reached are given up: be sure that they are off.
+    With --alone this server goes on without the servers that it cannot reach. Make sure that those servers are off.
     """
     if alone:
         give_up_lost(session)
@@ -88,15 +88,16 @@ def invite(session: Session, alone: AloneOption = False) -> None:
 def join(
     session: Session,
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of any server of the cluster")],
-    token: Annotated[str, typer.Argument(metavar="TOKEN", help="As `farmctl init` or `invite` printed it")],
+    token: Annotated[str, typer.Argument(metavar="TOKEN", help="The token that `farmctl init` or `invite` printed")],
     witness: Annotated[
-        bool, typer.Option("--witness", help="This server only votes and serves nobody; a small one will do")
+        bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
     ] = False,
 ) -> None:
     """Let this server join the cluster of ADDRESS.
 
-    Clients are served meanwhile. First both servers check that they can work together. Until then nothing is changed.
-    To undo it, run `farmctl remove NODE` on another server. With two servers and a witness, either server may fail.
+    The cluster serves its clients meanwhile. First both servers check that they can work together. Nothing changes
+    before that check has passed. To undo the join, run `farmctl remove NODE` on another server. A cluster of two
+    servers and a witness goes on when either server fails.
     """
     from farmd import __version__
     from farmd.config import farmfile

@@ -20,6 +20,21 @@ from farmd.cli.status import spell_out_watch
 _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
 
 _EPILOG = f"""\b
+Words:
+  farm, cluster  the servers that work together; each is a member, and a node serves clients
+  VIP            a virtual IP address: clients connect to it, and the nodes share it
+  rule, group    a rule names ports of a VIP; the rules of a group share the nodes' weights
+  filter         farmd's program in the kernel: it accepts the packets of this node's clients
+  engine         farmd's process that talks to the other nodes and steers the filter
+  bucket         a part of a group's clients; exactly one node owns each bucket
+  voter          a member that counts for a majority; a witness votes and serves no clients
+  lease          a node's right to accept clients; it ends soon unless it is renewed
+  view           what the nodes have agreed on: the members, and the owner of each bucket
+  module         an application that farmd starts, watches and restarts
+  mirror         directories that the primary node replicates to its peer, the secondary node
+  resync         the primary sends the secondary the data that the secondary lacks
+
+\b
 Exit codes:
 {exit_code_table()}
 

@@ -31,7 +31,7 @@ FileArgument = Annotated[
 AloneOption = Annotated[
     bool,
     typer.Option(
-        "--alone", help="Even if most servers cannot be reached; if those are changed too, the later change wins"
+        "--alone", help="Even if most servers cannot be reached; if somebody changes them too, the later change wins"
     ),
 ]
 
@@ -46,15 +46,15 @@ def apply(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Take the change back after so long, unless you run `farmctl confirm`",
+            help="Undo the change after this time, unless you run `farmctl confirm`",
         ),
     ] = 0,
     alone: AloneOption = False,
 ) -> None:
     """Bring this server's farm.toml and modules to all servers.
 
-    First every server that can be reached checks them. After a mistake nothing changes. No connection is reset, unless
-    `farmctl diff` says so. A server that is off gets the files before it serves again.
+    First every server that can be reached checks the files. If the files have a mistake, nothing changes. No connection
+    is reset, unless `farmctl diff` says so. A server that is off gets the files before it serves again.
     """
     change(session, farm_toml=_text(file), confirm_s=confirm, alone=alone)
 
@@ -69,7 +69,7 @@ def diff(session: Session, file: FileArgument = None) -> None:
 @verb(any_node=True)
 def history(
     session: Session,
-    revision: Annotated[int | None, typer.Argument(metavar="REVISION", help="Show what this one changed")] = None,
+    revision: Annotated[int | None, typer.Argument(metavar="REVISION", help="Show what this revision changed")] = None,
 ) -> None:
     """Show who changed the configuration, when and what."""
     if revision is not None:
@@ -79,7 +79,7 @@ def history(
     answer = session.client().revisions()
     rows = [(str(one["number"]), one["made_at"], one["made_by"], one["why"]) for one in answer.data["revisions"]]
     shown = table(("REVISION", "AT", "BY", "WHAT"), rows, right=("REVISION",))
-    session.show(answer, shown if rows else "nobody has applied anything yet")
+    session.show(answer, shown if rows else "nobody has applied a change yet")
 
 
 @verb(any_node=True)
@@ -90,7 +90,8 @@ def rollback(
 ) -> None:
     """Undo the last change of the configuration.
 
-    Once more, and the change is back. To go further back, name a REVISION that `farmctl history` shows.
+    A second `farmctl rollback` brings the change back. To go further back, name a REVISION that `farmctl history`
+    shows.
     """
     if revision is None:  # `confirm` makes a revision, too, and changes nothing.
         client = session.client()
@@ -171,7 +172,9 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
                     if why := there.client().configuration().data.get("why_behind"):
                         reasons.append(f"on {member['name']} {why}")
     if reasons:
-        return TimedOut(subject, f"{cause}: {'; '.join(reasons)}", "Mend that: the revision then comes by itself")
+        return TimedOut(
+            subject, f"{cause}: {'; '.join(reasons)}", "Mend that: the node then takes the revision by itself"
+        )
     return TimedOut(subject, cause, "See in `farmctl status` which nodes do not have it yet")
 
 

@@ -11,7 +11,7 @@ from farmd.cli.session import Session, verb
 def counters(session: Session) -> None:
     """Show how many packets were accepted and dropped, and why.
 
-    On this node, by rule, verdict and reason, since the filter was first loaded.
+    The numbers are for this node, by rule, verdict and reason. They count from the first load of the filter.
     """
     answer = session.client().counters()
     ordered = sorted(answer.data["counters"], key=lambda one: (one["rule"] or "", one["verdict"], one["reason"]))

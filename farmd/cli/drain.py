@@ -81,14 +81,15 @@ def ready(
     session: Session,
     node: NodeArgument,
     alone: Annotated[
-        bool, typer.Option("--alone", help="Serve though most voters are lost. Be sure that they are off")
+        bool, typer.Option("--alone", help="Serve without a majority; the lost servers must be off")
     ] = False,
 ) -> None:
     """End the drain of NODE: it gets new clients again.
 
-    With --alone NODE serves without a majority, until one is back. That is for servers that are lost for good. If they
-    run and just cannot be reached, clients get answers from both sides, and databases are written on both. A database
-    goes on with the copy on NODE, which may lack what was written while NODE was away.
+    With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
+    servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
+    sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
+    NODE was away.
     """
     answer = session.client().ready(node, alone=alone)
     session.show(answer, answer.data["text"])
@@ -108,14 +109,16 @@ def leave(
 ) -> None:
     """Take this node out of the farm.
 
-    It gives its clients to the other nodes, and then stops. It comes back when farmd starts again, also by a reboot:
-    `farmctl drain` lasts, and `farmctl remove` on another node is for good.
+    The node gives its clients to the other nodes, and then stops. The node comes back when farmd starts again, also
+    after a reboot. `farmctl drain` keeps new clients away also after a reboot. To take the node out for good, run
+    `farmctl remove` on another node.
 
-    To cut no connection, first run `farmctl drain`, which waits for the last one. Refused if the nodes that stay could
-    not go on: too few of them vote, or none serves. If that comes about while this node waits, it stays.
+    To cut no connection, first run `farmctl drain`, which waits until the last connection has ended. farmd refuses to
+    leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this
+    node waits to leave, this node stays.
 
-    While it waits, `farmctl ready` on any node keeps it in the farm. Only its own `status` shows the wait: the others
-    show a drain. If all other nodes are drained, it takes new clients until it leaves.
+    While the node waits, `farmctl ready` on any node keeps it in the farm. Only the node's own `status` shows the wait:
+    the other nodes show a drain. If all other nodes are drained, this node takes new clients until it leaves.
     """
     client = session.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
@@ -180,7 +183,7 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None) 
         begun = begun or (current is not None and current.state == MemberState.DRAINING)
         if begun and current is not None and current.state == MemberState.UP:
             raise Refused(
-                f"drain of {node}", "somebody has ended it: the node takes clients again", "See `farmctl events`"
+                f"drain of {node}", "somebody has ended the drain: the node takes clients again", "See `farmctl events`"
             )
         if current is not None and current.state == MemberState.UNHEARD:
             raise PeerError(
@@ -224,6 +227,6 @@ def _away(first: DrainProgress, current: DrainProgress) -> None:
         raise PeerError(
             f"drain of {current.node}",
             f"the node went away ({current.state}) before its last connection ended",
-            f"It stays drained when it comes back; see `farmctl status` and farmd's log on {current.node}",
+            f"It stays drained when it comes back; see `farmctl status`, and `journalctl -u farmd` on {current.node}",
         )
     note(f"farmctl: {current.node} is not in the farm ({current.state}); it stays drained when it comes back")

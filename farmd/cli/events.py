@@ -29,7 +29,7 @@ def events(
     session: Session,
     follow: Annotated[bool, typer.Option("-f", "--follow", help="Go on and show events as they happen")] = False,
     after: Annotated[
-        int | None, typer.Option("--after", metavar="ID", min=0, help="Only events after this one, oldest first")
+        int | None, typer.Option("--after", metavar="ID", min=0, help="Only events after this id, oldest first")
     ] = None,
     limit: Annotated[
         int | None,

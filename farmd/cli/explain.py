@@ -69,7 +69,7 @@ def explain(
     ] = PacketKind.OPENING,
     identification: Annotated[
         int | None,
-        typer.Option("--id", metavar="N", min=0, max=(1 << 32) - 1, help="Its identification in the IP header"),
+        typer.Option("--id", metavar="N", min=0, max=(1 << 32) - 1, help="The packet's id in the IP header"),
     ] = None,
 ) -> None:
     """Show which node serves a client, and why.
@@ -144,7 +144,7 @@ def render(data: Explanation, node: str, style: Style) -> str:
         service = at_port(data["vip"] or "any VIP", data.get("ports") or data["vport"])
         lines.append(_line("rule", f"{data['rule']}  {service}/{data['protocol']}, affinity {data['affinity']}"))
     elif packet != PacketKind.LOST_FRAGMENT:
-        lines.append(_line("rule", f"none: {data['vip']} shares this out by {data['affinity']}"))
+        lines.append(_line("rule", f"none: {data['vip']} chooses the node for this packet by {data['affinity']}"))
     lines += [
         _line("key", f"{data['key']}{ignored}"),
         _line("hash", f"siphash-1-3 = {data['hash']} -> bucket {data['bucket']} of {BUCKETS}, group {data['group']}"),
@@ -171,7 +171,7 @@ def _line(name: str, text: str) -> str:
 
 def _planes(planes: PlanesData) -> str:
     held = [text for name, text in _PLANES if planes[name]]  # type: ignore[literal-required]
-    return f"bucket is {' and '.join(held)}" if held else "bucket is in none of its planes"
+    return f"bucket is {' and '.join(held)}" if held else "bucket is neither owned nor held"
 
 
 def _bad(text: str) -> BadRequest:

@@ -38,8 +38,8 @@ ForceOption = Annotated[
 def remove(session: Session, node: NodeArgument, force: ForceOption = False, alone: AloneOption = False) -> None:
     """Take NODE out of the cluster for good.
 
-    NODE may be off, or stolen. If it runs, its connections get a minute to end first. Then the cluster gets new keys,
-    so that nobody can use the old ones that are still on NODE. If this is interrupted, run it again.
+    NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
+    so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
     """
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
     is_out = node in known["former"]
@@ -68,9 +68,10 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
 
 @verb()
 def replace(session: Session, node: NodeArgument, force: ForceOption = False, alone: AloneOption = False) -> None:
-    """Let a new server take the place of NODE, which is lost. It gets NODE's name in the cluster, number and share.
+    """Let a new server take the place of NODE, which is lost.
 
-    The cluster gets new keys, so that NODE stays out if it starts again. Prints the command to run on the new server.
+    The new server gets NODE's name, number and share of the clients. The cluster gets new keys, so that NODE stays out
+    if it starts again. farmctl prints the command to run on the new server.
     """
     member, others = _members(session, node)
     if member["state"] not in SILENT:
@@ -99,10 +100,11 @@ def third_vote(
     ],
     alone: AloneOption = False,
 ) -> None:
-    """Choose what decides when two servers lose each other.
+    """Choose a store that decides between two servers.
 
-    So you need no third server. The server that writes into STORE first goes on, and the other one stops. Both must
-    reach STORE. First write its credentials into /etc/farmd/third-vote.key on this server: a line `id: ...` and a line
+    With a store, a cluster of two servers needs no third server. When the two servers cannot reach each other, the
+    server that writes into STORE first goes on, and the other server stops serving. Both servers must reach STORE.
+    First write the store's credentials into /etc/farmd/third-vote.key on this server: a line `id: ...` and a line
     `secret: ...`. Three or more servers need no STORE: their majority decides.
     """
     change(session, third_vote="" if place == "none" else place, alone=alone)
@@ -149,7 +151,7 @@ def _check_away(others: Sequence[MemberData], force: bool) -> None:
     if away and not force:
         names = listed(away)
         step = f"Bring {names} back first; with --force {names} will have to join again (`farmctl replace`)"
-        raise Refused("new keys", f"{names} would not get them", step)
+        raise Refused("new keys", f"{names} would not get the keys", step)
 
 
 def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:

@@ -139,8 +139,8 @@ def cover(
 ) -> None:
     """Hide the directories of all mirrors, so that nobody writes.
 
-    The package runs this at boot, before services start. What they wrote would be on this server only. When this node
-    is primary, the mirror is mounted above the cover.
+    farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
+    would be on this server only. When this node is primary, the mirror is mounted above the cover.
     """
     from farmd.mirror.datapath.directories import cover_all
 
@@ -162,7 +162,10 @@ def remove(session: Session, name: NameArgument) -> None:
 
 @verb()
 def stop(session: Session, name: NameArgument, force: ForceOption = False) -> None:
-    """Stop this node's part of the mirror. A primary first makes all writes durable, in both copies if in sync."""
+    """Stop this node's part of the mirror.
+
+    A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too.
+    """
     _order(session, name, "stop", {"force": force})
 
 
@@ -218,7 +221,7 @@ def _unseen(data: dict[str, Any]) -> list[str]:
 
 @verb()
 def demote(session: Session, name: NameArgument, force: ForceOption = False) -> None:
-    """Stop being primary. Afterwards neither node is, and no program can use the directory."""
+    """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
     _order(session, name, "demote", {"force": force})
 
 
@@ -271,7 +274,7 @@ def resync(
             raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
         if data.get("resync_halted"):
             _line(session)
-            raise Unhealthy(f"resync of {name}", data["trouble"] or "it cannot go on", f"Now {data['why']}")
+            raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
         if data["trouble"] != told and (told := data["trouble"]):
             _line(session)
             warn([told])
@@ -291,12 +294,12 @@ def resync(
 def verify(
     session: Session,
     name: NameArgument,
-    repair: Annotated[bool, typer.Option("--repair", help="Make the other node's copy of those names equal")] = False,
+    repair: Annotated[bool, typer.Option("--repair", help="Send the other node the files that differ")] = False,
 ) -> None:
     """On the primary: name the files that differ (exit 3).
 
-    Programs may go on using the directory. With `--repair` the other node gets this node's version of them. Writes wait
-    for that moment.
+    Programs may go on using the directory. With `--repair` the other node gets this node's version of those files.
+    Programs that write must wait during the repair.
     """
     result = _compare(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
@@ -323,7 +326,8 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     while True:
         data = client.mirror(name).data
         if (job := data.get("job")) is None:
-            raise FarmError(f"{what} of {name}", f"its process ended meanwhile ({data['why']})", "Start it, try again")
+            cause = f"the mirror's process ended meanwhile ({data['why']})"
+            raise FarmError(f"{what} of {name}", cause, f"Run `farmctl mirror start {name}`, then try again")
         if job["number"] != number or job["state"] != "running":
             break
         _progress(session, data)
@@ -331,7 +335,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     _line(session)
     result: dict[str, Any] = job["result"]
     if job["state"] == "failed" or job["number"] != number:
-        raise FarmError(f"{what} of {name}", result.get("error", "another one began"), "Try again")
+        raise FarmError(f"{what} of {name}", result.get("error", f"another {what} began"), "Try again")
     session.tell(f"Mirror{what.capitalize()}", result, findings(what, result))
     return result
 

@@ -41,7 +41,7 @@ def module_names(incomplete: str) -> list[str]:
 ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", autocompletion=module_names, help="A module's name")]
 FollowOption = Annotated[bool, typer.Option("-f", "--follow", help="Go on, and show the next scripts too")]
 WaitOption = Annotated[
-    float, typer.Option("--wait", metavar="SECONDS", min=0, help="Wait so long until it is done; 0: return at once")
+    float, typer.Option("--wait", metavar="SECONDS", min=0, help="Wait at most this long; 0: return at once")
 ]
 
 
@@ -61,7 +61,10 @@ def show(session: Session, module: ModuleArgument) -> None:
 
 @verb(any_node=True)
 def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Start a module on this node, and wait until it is ready. Exit status 7 if it still waits for something then."""
+    """Start a module on this node, and wait until it is ready.
+
+    Exit 7 if the module still waits for something when the time of --wait is over.
+    """
     _order(session, module, "start", "Ready", wait)
 
 
@@ -82,7 +85,10 @@ def restart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> 
 
 @verb(any_node=True)
 def stopstart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Stop a module on this node, then start it anew. It waits again for everything that it needs."""
+    """Stop a module on this node, then start it anew.
+
+    Unlike after `restart`, the module first waits for everything that it needs before a start.
+    """
     _order(session, module, "stopstart", "Ready", wait)
 
 
@@ -94,9 +100,11 @@ def forcestop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -
 
 @verb(any_node=True)
 def pause(session: Session, module: ModuleArgument) -> None:
-    """Pause a module's checks on this node. So nothing follows from them while you work at its application.
+    """Pause a module's checks on this node.
 
-    Clients still go where it is well. If the server fails, another one takes over. `resume` ends it, and nothing else.
+    While you work on the application, a failed check does not restart or stop it. Clients still go only to nodes where
+    the application is well. If this server fails, another server takes over. Only `farmctl module resume` ends the
+    pause.
     """
     answer = session.client().order_module(module, "pause")
     session.show(answer, answer.data["text"])
@@ -104,7 +112,10 @@ def pause(session: Session, module: ModuleArgument) -> None:
 
 @verb(any_node=True)
 def resume(session: Session, module: ModuleArgument) -> None:
-    """Mend and move a module again when its checks say so."""
+    """End the pause of a module's checks on this node.
+
+    farmd again restarts or moves the module when a check fails.
+    """
     answer = session.client().order_module(module, "resume")
     session.show(answer, answer.data["text"])
 
@@ -113,19 +124,24 @@ def resume(session: Session, module: ModuleArgument) -> None:
 def boot(
     session: Session,
     module: ModuleArgument,
-    policy: Annotated[BootPolicy, typer.Argument(help="auto: it starts if it ran before")],
+    policy: Annotated[BootPolicy, typer.Argument(help="auto: the module starts if it ran before")],
 ) -> None:
-    """Choose whether a module starts when this node does. It counts more than `boot` in its module.toml."""
+    """Choose whether a module starts when this node does.
+
+    This choice overrides `boot` in the module's module.toml.
+    """
     answer = session.client().order_module(module, f"boot-{policy}")
     session.show(answer, answer.data["text"])
 
 
 @verb(any_node=True)
 def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Mode mirror: let the module's other node run it. Give this order on the primary.
+    """Mode mirror: let the module's other node run it.
 
-    It waits until the module is well there.
-    It is refused if a service is masked or not installed there. It fails if the application does not start there.
+    Run this command on the primary. farmctl waits until the module is well on the other node.
+
+    The swap is refused if a service is masked or not installed there. The swap fails if the application does not start
+    there.
     """
     here = session.client()
     there = _other_node(session, here.module(module).data) if wait else None
@@ -164,7 +180,7 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
 
     is_over = wait_until(is_settled, wait_s)
     if failure:
-        now = "It runs here again" if mine["serving"] else f"Here {condition(mine)}"
+        now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
         step = f"{now}. Mend that on {peer}, then run `farmctl --node {peer} module start {module}`"
         raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
     if not is_over:
@@ -267,13 +283,16 @@ def why(session: Session, module: ModuleArgument) -> None:
         lines.append(f"{module} {answer.data['trouble']}")
     if answer.data["waits_for"]:
         lines.append(f"{module} waits: {answer.data['waits_for']}")
-    nothing = f"nothing was decided about {module} on this server, as far as its events go back: see `farmctl story`"
+    nothing = f"this server's events have no decision about {module}: see `farmctl story`"
     session.show(answer, "\n".join(lines) or nothing)
 
 
 @verb(any_node=True)
 def output(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
-    """Show what the module's last script wrote on this node. Also what the programs wrote that it started."""
+    """Show what the module's last script wrote on this node.
+
+    This includes the output of the programs that the script started.
+    """
     client = session.client()
     answer = client.module_output(module)
     if session.json and not follow:
@@ -299,7 +318,7 @@ def output(session: Session, module: ModuleArgument, follow: FollowOption = Fals
 
 @verb(any_node=True, hidden=True)
 def logs(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
-    """The same as `output`: so other programs call it."""
+    """Another name for `farmctl module output`."""
     output(session, module, follow)
 
 

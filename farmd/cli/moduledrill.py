@@ -22,18 +22,19 @@ _WAIT_S = 30.0
 def drill(
     session: Session,
     module: Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror")],
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")] = False,
     standby: Annotated[
-        bool, typer.Option("--standby", help="Move nothing: only start it on a clone of the other node's copy")
+        bool, typer.Option("--standby", help="Move nothing: the other node tries the application on a clone")
     ] = False,
 ) -> None:
-    """Mode mirror: rehearse a failover. The module goes to its other node and back; clients lose connections twice.
+    """Mode mirror: rehearse a failover.
 
-    No data is lost. The node that hands over asks at the VIP again and again. At the end it says how long it got no
-    answer.
+    The module goes to its other node and back. Clients lose their connections twice. No data is lost. Meanwhile the
+    node that hands over tests the application again and again, as a client does. At the end farmctl says for how long
+    the application did not answer.
 
     With --standby clients notice nothing. The other node starts the application on a clone of its copy, without a
-    network, asks it something, and throws the clone away.
+    network. That node tests whether the application answers, and then deletes the clone.
     """
     client = session.client()
     if not yes and not standby:

@@ -141,14 +141,14 @@ def add(
             modulestore.add(config, source.absolute(), parse_settings(settings or []), name)
         else:
             step = "Leave out --vip and the like: the files say it, and --set fills a package's macros"
-            raise BadRequest(str(source), "it is no ready module", step)
+            raise BadRequest(str(source), "it is not one of the ready modules", step)
         text = f"module {name} is added: see `farmctl module show {name}`"
         begins = bool(wanted.other) and _takes_orders(config)
         if begins:
             text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl module drill {name} --standby"
         if not begins and load_any(config.absolute().parent / MODULES / name).pair is not None:
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
-            note("farmctl: a new mirror's application stands still until a person has said whose files count")
+            note("farmctl: a new mirror's application does not start until you say which server has the right files")
         put_in_force(session, config, text, name, there=True, begins=begins)
 
 
@@ -174,7 +174,7 @@ def _show_ready(session: Session) -> None:
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
     """Raises Refused where a second site was meant, and the module of this `name` would lose the VIPs of the first."""
     if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
-        cause = f"it is there already, and nobody would serve {', '.join(lost)} any more"
+        cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
         step = (
             f"To add {vip} to it run `farmctl module edit {name}`; to start anew, `farmctl module remove {name}` first"
         )
@@ -197,7 +197,9 @@ def _plan(session: Session, name: str, module: str, wanted: ReadyWishes, *, yes:
     remarks = list(plan["notes"])
     if wanted.other:
         start_s = plan["starts_in_seconds"]
-        remarks += [f"a takeover takes as long as its start, {start_s:.1f} s here, and some 0.7 s"] if start_s else []
+        remarks += (
+            [f"a takeover takes about 0.7 s plus the start of the application, {start_s:.1f} s here"] if start_s else []
+        )
     for remark in remarks:
         note(f"farmctl: {remark}")
     loses = plan.get("loses", "")
@@ -258,7 +260,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     start = f"systemctl start {' '.join(module['services'])}"
     where = _newest(copy)
     if is_new and (module.get("first_on") or copy["peer"]["connected"]):
-        where = f"{module.get('first_on') or 'the one that ran it before'}, as the other server never got a copy"
+        where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
     return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
@@ -277,9 +279,9 @@ def _newest(copy: Mapping[str, Any]) -> str:
     is_primary = copy.get("role") == "primary" and not copy.get("split")
     return {
         "neither": "one of them",
-        "this": "this one, as only this one has all data",
-        "peer": "the other one, as only that has all data",
-        None: "the one that ran it last: the other one may lack data",
+        "this": "this server, as only this server has all data",
+        "peer": "the other server, as only that server has all data",
+        None: "the server that ran it last: the other server may lack data",
     }["neither" if copy.get("in_sync") else "this" if is_primary else copy.get("newer")]
 
 

@@ -142,7 +142,7 @@ def _folder(config: Path, module: str) -> Path:
 
     folder = config.absolute().parent / MODULES / module
     if name_problem(module) or not folder.is_dir():
-        raise NotFound(f"module {module}", f"there is none in {folder.parent}", "See `farmctl module list`")
+        raise NotFound(f"module {module}", f"there is no such module in {folder.parent}", "See `farmctl module list`")
     return folder
 
 

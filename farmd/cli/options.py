@@ -31,7 +31,7 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Write JSON; a stream h
 ColourOption = Annotated[bool, typer.Option("--no-color", help="No colour  [env: NO_COLOR]")]
 TimeoutOption = Annotated[
     float | None,
-    typer.Option("--timeout", metavar="SECONDS", min=0.1, help="Wait so long for an answer  [default: 5]"),
+    typer.Option("--timeout", metavar="SECONDS", min=0.1, help="Wait this long for an answer  [default: 5]"),
 ]
 AcceptOption = Annotated[
     str,
@@ -41,7 +41,7 @@ AcceptOption = Annotated[
         "half-synced copy",
     ),
 ]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
 def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
@@ -92,7 +92,9 @@ def agree(question: str, *, default: bool = False) -> None:
         if sys.stdin.isatty():
             raise
         note("")
-        raise BadRequest("the question", "nobody is there to answer it", "Add --yes to say yes") from None
+        raise BadRequest(
+            "the question", "farmctl got no answer on its standard input", "Add --yes to say yes"
+        ) from None
     if not agreed:
         raise typer.Abort
 

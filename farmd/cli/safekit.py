@@ -41,7 +41,7 @@ class _Call:
             elif rest:
                 self.options[word] = rest.pop(0)
             else:
-                raise BadRequest(f"safekit {word}", "its value is missing", "Give it one")
+                raise BadRequest(f"safekit {word}", "its value is missing", "Add the value")
         self.module = self.options.get("-m") or os.environ.get("SAFEMODULE", "")
         if not self.module and self.words[:1] != ["xpath-get"]:
             raise BadRequest("safekit", "no module is named", "Add -m MODULE")

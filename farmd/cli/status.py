@@ -68,9 +68,10 @@ def status(
 ) -> None:
     """Show the farm as this node sees it, problems first.
 
-    Healthy means five things. Every node that should serve is up, or somebody has drained it. This node has a valid
-    lease, so it may serve. Each rule has a program that listens for its clients here. Each module has its clients on
-    some node, unless somebody stopped it. And no problem is marked `!!`: a full disk, or a database without a standby.
+    The farm is healthy when all of this is true. Every node that should serve is up, or somebody has drained it. This
+    node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
+    each module, unless somebody stopped the module. Each started mirror can be used, and has no split brain. No problem
+    is marked `!!`, as for example a full disk is, or a database without a standby.
     """
     if watch is not None:
         _watch(session, watch)
@@ -110,7 +111,7 @@ def _failures(status: FarmStatus) -> list[str]:
     if status["view"] is None or not status["view"]["started"]:
         others = any(each["state"] == MemberState.UP and each["role"] == Role.NODE for each in status["members"])
         reasons.append(
-            "the others have not let this node in yet" if others else "the nodes have not agreed on who serves"
+            "the other nodes have not let this node in yet" if others else "the nodes have not agreed on who serves"
         )
     me = next((member for member in status["members"] if member["self"]), None)
     if not status["lease"]["valid"] and (me is None or me["role"] == Role.NODE):
@@ -263,7 +264,7 @@ def _voters(status: FarmStatus) -> str:
     """The voters in force; "" if all members vote and shall go on so."""
     names = [member["name"] for member in status["members"] if member["voter"]]
     if "voter_change" in status:
-        return f"{', '.join(names)} (a change has not ended)"
+        return f"{', '.join(names)} (a change of the voters has not ended)"
     return ", ".join(names) if len(names) < len(status["members"]) else ""
 
 

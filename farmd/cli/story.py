@@ -27,7 +27,10 @@ def story(
         ),
     ] = None,
 ) -> None:
-    """Say why a node was lost, or a module moved. Also what each node did meanwhile, in milliseconds."""
+    """Say why a node was lost, or why a module moved.
+
+    The story also shows what each node did meanwhile, in milliseconds.
+    """
     client = session.client()
     if which == _TEST:
         done = client.test_story()

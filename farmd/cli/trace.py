@@ -55,9 +55,9 @@ def trace(
 ) -> None:
     """Show packets that the filter judges now.
 
-    Also resets, retransmits and drops of VIP connections. Each packet has the filter's verdict with its reason, rule,
-    bucket and owner. The last lines say how many packets the filter judged altogether. Needs root, python3-bpfcc and
-    kernel headers.
+    The trace also shows resets, retransmits and drops of VIP connections. Each packet has the filter's verdict with its
+    reason, rule, bucket and owner. The last lines say how many packets the filter judged altogether. Needs root,
+    python3-bpfcc and kernel headers.
     """
     from farmd.base.errors import error_of
     from farmd.config import farmfile

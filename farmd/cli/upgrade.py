@@ -49,13 +49,13 @@ def upgrade(
 ) -> None:
     """Install another version of farmd, server after server.
 
-    No client notices. Each server is checked before the next one begins. If something is wrong then that was not wrong
-    before, the server goes back to the old version by itself, and the upgrade ends there. Run it again if it was
-    interrupted: servers that have the new version are left as they are.
+    No client notices. farmctl checks each server before it upgrades the next server. If a server has a new problem
+    after its upgrade, that server goes back to the old version by itself, and the upgrade ends there. If this command
+    is interrupted, run it again: it skips the servers that have the new version.
     """
     package, *others = packages
     if others:
-        raise BadRequest(" ".join(map(str, packages)), "these are several packages", "Name the new one alone")
+        raise BadRequest(" ".join(map(str, packages)), "these are several packages", "Name only the new package")
     try:
         data = package.read_bytes()
     except OSError as error:
@@ -65,7 +65,7 @@ def upgrade(
         raise Refused(
             "the upgrade",
             f"the cluster is not healthy: {'; '.join(reasons)}",
-            "Mend that first: `farmctl status` says how. If it must wait, use --force",
+            "Mend that first: `farmctl status` says how. To upgrade without mending it, use --force",
         )
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]  # None without --force.

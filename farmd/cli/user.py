@@ -31,7 +31,7 @@ def list_users(session: Session) -> None:
     rows = [(one["name"], one["role"], "program" if one["program"] else "person") for one in answer.data["users"]]
     session.show(answer, table(("NAME", "ROLE", "KIND"), rows))
     if not rows:
-        note("farmctl: nobody yet. Let yourself in with `farmctl user add NAME`")
+        note("farmctl: there is no account yet. Make one with `farmctl user add NAME`")
 
 
 @verb(any_node=True)
@@ -52,7 +52,7 @@ def role(
     name: NameArgument,
     role: Annotated[AccessRole, typer.Argument(metavar="ROLE", help="nobody, monitor, control or admin")],
 ) -> None:
-    """Give a person or a program another role. It counts at once."""
+    """Give a person or a program another role. The new role applies at once."""
     session.show(session.client().set_user(name, role=role), f"{name} is {role} now")
 
 

@@ -106,7 +106,7 @@ def _this_node(file: FarmFile, host_name: str) -> Iterator[Mistake]:
         yield _unknown_member(("node", "name"), name, known)
     elif me is None:
         step = f'Add name = "..." to [node]: one of {", ".join(known)}.'
-        yield Mistake(("node",), f'this host is named "{name}", and no member is', step, EntryPart.KEY)
+        yield Mistake(("node",), f'this host is named "{name}", but no member has that name', step, EntryPart.KEY)
     elif me.role is Role.WITNESS and file.node.interfaces:
         step = "Remove interfaces: only nodes filter."
         yield Mistake(("node", "interfaces"), f'"{name}" is a witness, which has no filter', step, EntryPart.KEY)
@@ -148,7 +148,7 @@ def _profile(file: FarmFile) -> Iterator[Mistake]:
     if nodes != 2 or witnesses:
         count = f"{nodes} node{'s' if nodes != 1 else ''}"
         count += f" and {witnesses} witness{'es' if witnesses != 1 else ''}" if witnesses else ""
-        step = 'Use profile = "exclusive": with a majority to be had, it loses nothing.'
+        step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a server fails.'
         step = 'Add the second node, or use profile = "exclusive".' if len(file.member) < 2 else step
         yield Mistake(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
     if file.farm.gateway is None:
@@ -268,7 +268,7 @@ def _affinities(file: FarmFile) -> Iterator[Mistake]:
         here: Path = ("rule", i, "affinity")
         step = 'Use "client-ip-port", which places each connection on its own.'
         if rule.protocol is Protocol.TCP:
-            cause = '"packet-id" is for UDP: it would tear TCP connections apart, each of whose packets has another id'
+            cause = '"packet-id" is for UDP: it would send the packets of one TCP connection to different nodes'
             yield Mistake(here, cause, step)
         elif rule.vip.version == 6:
             yield Mistake(here, '"packet-id" is for IPv4: IPv6 packets have no id', step)
@@ -282,11 +282,11 @@ def _health(file: FarmFile) -> Iterator[Mistake]:
         addresses = {file.metrics.listen.address, place.address}
         if len(addresses) == 1 or any(address.is_unspecified for address in addresses):
             step = "Give one of the two another port."
-            yield Mistake(here, f"port {place.port} is that of [metrics] already", step)
+            yield Mistake(here, f"[metrics] uses port {place.port} already", step)
     for rule in file.rule:
         if (
             rule.protocol is Protocol.TCP
             and place.port in rule.port
             and place.address in (rule.vip, _ANY[rule.vip.version])
         ):
-            yield Mistake(here, f'port {place.port} is that of rule "{rule.name}"', "Take a port that no rule has.")
+            yield Mistake(here, f'rule "{rule.name}" uses port {place.port} already', "Take a port that no rule has.")

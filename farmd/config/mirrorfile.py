@@ -257,7 +257,7 @@ def _pair_fault(one: Directory, other: Directory) -> tuple[str, str, str, str] |
         return "path", other.path, f"it {how} {one.path}", "Name each directory once, and none below another"
     if one.name == other.name:
         step = "Give one of them another name: NAME=PATH"
-        return "name", f"directory {other.path}", f"its name {other.name!r} is that of {one.path}", step
+        return "name", f"directory {other.path}", f"{one.path} has the name {other.name!r} already", step
     return None
 
 

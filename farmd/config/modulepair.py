@@ -133,13 +133,13 @@ def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[P
             step = f'Write nodes = ["...", "..."] with two of {two}, or for a package --set NODES=A,B.'
             yield Problem(place, 0, 0, f"a mirror needs exactly two nodes, and the farm has {len(nodes)}", step)
         for name in (name for name in (*pair.nodes, pair.default_primary) if name and name not in nodes):
-            step = f"Its nodes are two of {', '.join(sorted(nodes))}."
+            step = f"Name two of {', '.join(sorted(nodes))}."
             yield Problem(place, 0, 0, f'"{name}" is no node of this farm', step)
         for other, theirs in before:
             if not {*pair.nodes} & {*theirs.nodes}:
                 continue
             if pair.port == theirs.port:
-                cause = f"port {pair.port} is that of the mirror of module {other.name}"
+                cause = f"the mirror of module {other.name} uses port {pair.port} already"
                 step = f"Write mirror_port = {pair.port + 1}, or for a package --set MIRROR_PORT={pair.port + 1}."
                 yield Problem(place, 0, 0, cause, step)
             for mine in pair.directories:

@@ -204,7 +204,7 @@ def remove(farm_toml: Path, name: str) -> Path:
     folder = farm_toml.absolute().parent / MODULES
     kept = keep(folder, name)
     if kept is None:
-        raise NotFound(f"module {name}", f"there is none in {folder}", "See `farmctl module list`")
+        raise NotFound(f"module {name}", f"there is no such module in {folder}", "See `farmctl module list`")
     sync_folder(folder)
     return kept
 

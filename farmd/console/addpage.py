@@ -60,7 +60,7 @@ def name_of(file: str) -> str:
 def packed(form: Mapping[str, str]) -> dict[str, Any]:
     """A package with its macros, as the API takes them. Raises BadRequest."""
     if not form.get("package"):
-        raise BadRequest("the package", "it is too long, or has not come", "Choose it again")
+        raise BadRequest("the package", "the file is too large, or did not arrive", "Choose it again")
     macros = {name.removeprefix("macro."): value for name, value in form.items() if name.startswith("macro.")}
     return {"module": form.get("name", "").strip(), "package": form["package"], "macros": macros}
 

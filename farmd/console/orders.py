@@ -264,7 +264,7 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> OrderQu
     have = sorted(told, key=lambda name: told[name]["state"] in ("PRIM", "ALONE"))
     nodes = have if node == "all" and what in ("start", "stop") else [node]
     if not nodes or not set(nodes) <= set(have):
-        raise NotFound(f"module {module}", f"{node} does not have it", "Go back to the overview")
+        raise NotFound(f"module {module}", f"{node} does not have this module", "Go back to the overview")
     path = f"/modules/{quote(module, safe='')}"
     verb, body = ("prim", {"accept": "first"}) if what == "first" else (what, {})
     calls = tuple(Call("POST", f"{seen.api(one)}{path}/{verb}", body) for one in nodes)
@@ -309,7 +309,7 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Orde
     copies = pair(seen, name)
     if copies is None or not copies.is_safe:
         raise BadRequest(
-            f"data of {name}", "there are no two whole copies now", "Wait until both servers have all data"
+            f"data of {name}", "one of the two copies lacks data now", "Wait until both servers have all data"
         )
     path = f"{seen.api(copies.primary)}/mirrors/{quote(name, safe='')}/verify"
     title = say(f"compare.{what}_title", module=name, node=copies.primary, other=copies.second)

@@ -101,7 +101,7 @@ async def service(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
     one = next((one for one in services(seen) if one.kind is kind and one.name == name), None)
     if one is None:
-        raise NotFound(name, "the cluster has none of this name", "Go back to the overview")
+        raise NotFound(name, "the cluster has nothing of this name", "Go back to the overview")
     answers = servicepage.answers(seen, one)
     copies = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
@@ -222,8 +222,8 @@ async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Pag
         try:
             name = given.get("name", "").strip() or ready
             if name in seen.module_names():
-                step = "Give the new one another name, or change the settings of that one"
-                raise BadRequest(f"module {name}", "there is one of this name already", step)
+                step = "Give the new module another name, or change the settings of the existing module"
+                raise BadRequest(f"module {name}", "a module of this name exists already", step)
             path = f"{seen.api(node)}/catalogue/{quote(ready, safe='')}"
             plan = (await visit.order("POST", path, asked)).data
             notes = (f"{name} {note[3:]}" if note.startswith("it ") else note for note in plan["notes"])
@@ -257,7 +257,11 @@ async def configuration(lookout: Lookout, visit: Visit, wanted: PageAddress) -> 
     current = (await visit.get("/v1/configuration")).data
     module, modules = wanted.query.get("module", ""), current.get("modules", {})
     if module and module not in modules:
-        raise NotFound(f"module {module}", "it has no module.toml that could be changed here", "Use farmctl module")
+        raise NotFound(
+            f"module {module}",
+            "it has no module.toml that could be changed here",
+            "Use `farmctl module edit` on a server",
+        )
     values = {
         "current": current["revision"],
         "module": module,

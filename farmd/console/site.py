@@ -311,7 +311,7 @@ class Console:
             body["token"] = True
         try:
             if not values["changes"] and name in {one["name"] for one in values["users"]}:
-                raise Refused(name, "there is somebody of this name already", "Press Change in that line")
+                raise Refused(name, "an account of this name exists already", "Press Change in its line")
             made = (await visit.order("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
         except FarmError as error:
             return self._html(page, visit, 409, trouble=error, given=form)

@@ -169,7 +169,7 @@ class FormFile:
             while has_begun and len(held) >= most + len(end):
                 yield held[:most]
                 held = held[most:]
-        raise BadRequest("the file", "it has not come whole", "Send it again")
+        raise BadRequest("the file", "only a part of it arrived", "Send it again")
 
     async def whole(self, most: int) -> bytes:
         """All of it. Raises BadRequest if it has more than `most` bytes."""

@@ -243,7 +243,7 @@ class _Api:
             code="failed",
             subject=subject,
             cause=f"farmd has a fault ({type(error).__name__}: {error})",
-            next_step="Report it with the traceback that stands in farmd's log",
+            next_step="Report it with the traceback from `journalctl -u farmd`",
         )
         return self._envelope("Error", data, 500)
 

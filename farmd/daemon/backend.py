@@ -118,7 +118,7 @@ class DaemonBackend(ServerBackend):
         if target.id == self._config.me.id:
             self.departure.take_back()
         report = await self._engine.report()
-        self._events.append("ready.requested", f"{member} is to serve again", {"member": member})
+        self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
         done = await self._order(f"{member} takes its share again", kind="ready", member=target.id)
         await self._give_notice(target, report, drained=False)
         return done
@@ -141,7 +141,7 @@ class DaemonBackend(ServerBackend):
     async def take_notice(self, *, drained: bool) -> Operation:
         """Another node has got a drain or a `ready` for this one. That matters only to a departure that waits."""
         if not self.departure.is_waiting:
-            return Operation(accepted=False, text=f"{self.name} does not wait to leave")
+            return Operation(accepted=False, text=f"{self.name} is not about to leave the farm")
         if not drained:
             self.departure.take_back()
             return Operation(accepted=True, text=f"{self.name} stays in the farm")

@@ -136,7 +136,7 @@ class ClusterNodes(Part):
         # Use the raw path, without `/v1/nodes/NODE`: a name in it may contain a slash, written as %2F.
         start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
         if not start or unquote(rest).startswith("nodes/"):
-            raise Refused(request.url.path, "a node passes no request on for another one", "Ask the node itself")
+            raise Refused(request.url.path, "a request can be passed on only once", "Ask the node itself")
         asked = request.scope["query_string"].decode("ascii")
         query = f"?{asked}" if asked else ""
         within_s = _seconds(request.headers.get("farmd-within", ""))
@@ -156,7 +156,7 @@ class ClusterNodes(Part):
             async with asyncio.timeout(within_s):
                 return await self._ask(member, method, path, headers, body)
         except TimeoutError as error:
-            step = "Look at farmd's log there, or wait longer with --timeout"
+            step = "See `journalctl -u farmd` there, or wait longer with --timeout"
             raise TimedOut(f"farmd on {member.name}", f"it did not answer within {within_s:g} s", step) from error
         except OSError as error:
             raise unreachable(member.name, error) from error

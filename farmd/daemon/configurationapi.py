@@ -97,7 +97,7 @@ class ConfigurationApi(Part):
         left_s = await asyncio.to_thread(self._keeper.confirm_left_s)
         if left_s is None:
             return PartStatus(problems=problems)
-        text = f"the last change of the configuration takes itself back in {max(0, round(left_s))} s"
+        text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
         step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
         problems.append(ProblemData(severity="warning", text=text, next_step=step, order="confirm"))
         return PartStatus(problems=problems)
@@ -200,14 +200,14 @@ class ConfigurationApi(Part):
         text = difference(old, new)
         if again := needing_new_engine(before, after):
             names = ", ".join(again)
-            text += f"\n\nEach of these leaves the farm and joins again, so its connections are reset: {names}"
+            text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
         added = [vip for vip in after.vips if vip not in before.vips and after.filters]
         if far := [str(vip) for vip in added if not founding.is_beside(vip)]:
-            text += f"\n\nThis server is in no network with {', '.join(far)}: clients reach that only through a router"
+            text += f"\n\nThis server is in no network with {', '.join(far)}: clients need a router to reach it"
         stay = {member.id for member in after.members}
         if gone := [member.name for member in before.members if member.id not in stay]:
-            text += f"\n\nEach of these leaves the farm at once, so its connections are reset: {', '.join(gone)}"
-            text += "\n`farmctl remove NODE` lets them end first"
+            text += f"\n\nThese nodes leave the farm at once, so their connections are reset: {', '.join(gone)}"
+            text += "\n`farmctl remove NODE` lets the connections end first"
         if ended := given_up(before, after):
             text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
         return text
@@ -279,13 +279,13 @@ class ConfigurationApi(Part):
                 packed = packages.files_of(body, self._keeper.farm_toml) if "package" in body.values else None
                 return _with_module(files, name, body.optional("module_toml", str), packed)
             case several:
-                raise BadRequest(listed(several), "they are several changes", "Order one after the other")
+                raise BadRequest(listed(several), "these are several changes", "Send one change at a time")
 
     def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
         return certificates.make_authority(self._config.farm, (former, its_key))
 
     def _nothing_new(self, newest: Revision) -> str:
-        text = f"revision {newest.number} says the same already"
+        text = f"revision {newest.number} has the same files already"
         edited = self._keeper.farm_toml.with_name(folder.EDITED)
         if edited.exists():
             text += f"; a change by {newest.made_by} replaced an earlier edit, which is kept in {edited}"
@@ -363,4 +363,6 @@ def _rank(values: list[Any]) -> RevisionRank:
         made_at, is_undo, digest = values
         return RevisionRank(str(made_at), bool(is_undo), str(digest))
     except (TypeError, ValueError) as error:
-        raise BadRequest("place", "it is no rank of a revision", "Install the same farmd on all servers") from error
+        raise BadRequest(
+            "place", "its value does not identify a revision", "Install the same farmd on all servers"
+        ) from error

@@ -49,7 +49,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
     obstacle = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
         order = f"Run {promote_order(status['name'], 'first')} on the server that has the right files"
-        obstacle = Obstacle("it has no content until you say whose files count", order)
+        obstacle = Obstacle("it has no content until you say which server has the right files", order)
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["uptodate"]):
         obstacle = Obstacle(why, _way_out(status))
     peer, history = status["peer"], status["history"]
@@ -77,5 +77,5 @@ def _way_out(status: Mapping[str, Any]) -> str:
     accept, loss = (
         ("stale", "") if can_go_back else ("inconsistent", ", though the files here are a mixture of old and new")
     )
-    last = f"Only if that is lost for good, run {promote_order(status['name'], accept)}{loss}"
+    last = f"Only if that server is lost for good, run {promote_order(status['name'], accept)}{loss}"
     return f"Start the other server: this copy waits for it. {last}"

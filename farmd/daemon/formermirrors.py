@@ -106,4 +106,4 @@ class FormerMirrors:
         if failure is not None:
             raise failure
         if units:
-            self._tell(name, "module.let_go", f"is no module any more: {', '.join(units)} runs as before")
+            self._tell(name, "module.let_go", f"is no module any more: systemd runs {', '.join(units)} as before")

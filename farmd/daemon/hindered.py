@@ -15,7 +15,7 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
-START = "Start the service; `systemctl --failed` and its log say why it is not running"
+START = "Start the service; `systemctl --failed` and `journalctl -u UNIT` say why it is not running"
 _WHY = {Hindrance.NOT_WELL: "its module is not well there", Hindrance.UNATTENDED: "farmd does not run there"}
 
 
@@ -92,7 +92,7 @@ def _called_back(name: str, group: str) -> ProblemData:
 
 def _waiting(config: FarmConfig, name: str, group: str) -> ProblemData:
     most_s = config.timing.hold_down_max_ns / 1e9
-    text = f"{name} can serve group {group} again, but waits, longer after each failure: {most_s:g} s at most"
+    text = f"{name} can serve group {group} again, but waits up to {most_s:g} s. Each failure makes the wait longer"
     step = "Wait: it takes clients again by itself"
     return ProblemData(severity="warning", text=text, next_step=step, module=group)
 

@@ -173,7 +173,9 @@ class HostKeeper(Part):
         """A sentence for each host that has sent from the virtual MAC, with the effect."""
         effect = "switches bring clients' packets there, not to the nodes"
         if self._has_moved:
-            effect = f"VIPs are at {self._config.virtual_mac.hex(':')} until switches have forgotten that"
+            effect = (
+                f"VIPs are at {self._config.virtual_mac.hex(':')} until the switches have forgotten that host's port"
+            )
         who = self._impostors.now() or ("a host",) * self._has_moved
         return [f"{one} sends from the farm's virtual MAC: {effect}" for one in who]
 

@@ -130,7 +130,7 @@ def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> Non
         # A removed server never gets the new files. If it alone could change the view, they would never be in force.
         if gone and not roll.quorum(stay):
             cause = f"an earlier change of the voters has not ended, so the farm still needs {' and '.join(gone)}"
-            raise Refused("this change", cause, "Order it again when `farmctl status` shows the voters of farm.toml")
+            raise Refused("this change", cause, "Try again when `farmctl status` shows the voters of farm.toml")
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:

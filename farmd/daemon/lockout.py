@@ -49,8 +49,8 @@ class Lockout(Part):
         if not self._is_out:
             return PartStatus()
         step = (
-            "To let it in again run `farmctl leave` and move farm.toml away here, then run the line that "
-            "`farmctl invite` or `farmctl replace` prints on a member. Else run `apt-get purge farmd`"
+            "To join again, run `farmctl leave` and move farm.toml away here, then run the line that "
+            "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`"
         )
         return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step)], explains_all=True)
 

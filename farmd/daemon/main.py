@@ -63,7 +63,7 @@ start without the option joins again.
 _ORDERED = "--as-ordered"
 """farmd restarts with this option after the files were applied or reloaded, or a view put them in force."""
 _LAST_WORDS = {
-    Ending.STOPPED: "stopped; the engine serves on, until after 30 s others take its new clients",
+    Ending.STOPPED: "stopped; the engine serves on, and after 30 s other nodes take this node's new clients",
     Ending.LEFT: "this node has left the farm",
     Ending.RELOAD: "starting again with the configuration as it is now",
 }
@@ -72,8 +72,10 @@ _DESCRIPTION = """The daemon of this server: its part in the farm, its mirrors.
 Without a farm.toml, or with one that has only a [node] table, the server is in no farm.
 
 SIGTERM ends this process only: the filter stays attached and the engine serves on, so that farmd can be restarted under
-traffic. After 30 seconds others take its new clients. SIGHUP (or `farmctl reload`) puts farm.toml in force as it is
-now. To take the server out of the farm use `farmctl leave`."""
+traffic. If farmd is not back after 30 seconds, the other nodes take this node's new clients.
+
+SIGHUP (or `farmctl reload`) makes farmd read farm.toml again. A change outside of [node] comes into force when all
+nodes have it. To take the server out of the farm use `farmctl leave`."""
 
 
 def main() -> None:
@@ -255,8 +257,8 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         prog="farmd", description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--config", type=Path, default=DEFAULT_CONFIG, help="default: %(default)s")
-    parser.add_argument("--check", action="store_true", help="read the configuration and the keys, change nothing")
-    parser.add_argument("--purge", action="store_true", help="detach the filter, remove VIPs and pins, and end")
+    parser.add_argument("--check", action="store_true", help="check farm.toml and the keys, change nothing")
+    parser.add_argument("--purge", action="store_true", help="remove the filter and the VIPs, then exit")
     parser.add_argument(
         "--systemd",
         action="store_true",

@@ -191,7 +191,7 @@ class MirrorModule:
         if copy.role is not CopyRole.PRIMARY:
             raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run it on {self._peer.name}")
         if not copy.connected:
-            step = f"It stays here. Start {self._peer.name}, and wait until both copies are in sync"
+            step = f"The module stays here. Start {self._peer.name}, and wait until both copies are in sync"
             raise Refused(name, f"{self._peer.name} does not answer", step)
         if not copy.in_sync:
             raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
@@ -258,7 +258,7 @@ class MirrorModule:
             if seen.peer_wanted and not seen.peer_drained:
                 self._machine.hand_over()
             else:
-                why = f"{self._peer.name} was drained, or the module was stopped there, before it could go"
+                why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
                 self._tell("module.refused", f"cannot hand over: {why}", why)
         return seen
 

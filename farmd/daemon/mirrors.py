@@ -175,7 +175,11 @@ class Mirrors(Part):
         name = self._known(request)
         status = await self.look(name, within_s=_PATIENCE_S)
         if status["role"] == "silent":
-            raise TimedOut(f"mirror {name}", str(status["why"]), "Try again; if it stays so, see its log")
+            raise TimedOut(
+                f"mirror {name}",
+                str(status["why"]),
+                f"Try again; if it stays so, see `journalctl -u farm-mirror@{name}`",
+            )
         return status
 
     async def _order(self, request: Request) -> Mapping[str, Any]:
@@ -247,7 +251,7 @@ class Mirrors(Part):
         if (folder / FILE).exists():
             for each in config.directories:
                 refuse_if_cover_moved(folder, each)  # If that was the reason, name it here and not only in the journal.
-            raise FarmError(f"mirror {name}", f"it is still there: {unit} {said}", f"See `journalctl -u {unit}`")
+            raise FarmError(f"mirror {name}", f"it was not removed: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
@@ -291,7 +295,7 @@ class Mirrors(Part):
     def _known(self, request: Request) -> str:
         name = str(request.path_params["name"])
         if name not in (names := self._names()):
-            has = f"It has {', '.join(names)}" if names else "It has none: see `farmctl mirror create`"
+            has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
             raise NotFound(f"mirror {name}", "this server has no such mirror", has)
         return name
 

@@ -66,7 +66,7 @@ _ORDERS = {
 }
 _SWITCHES = {
     "pause": "has its checks paused",
-    "resume": "has its checks back",
+    "resume": "has its checks running again",
     "boot-on": "starts when this server does",
     "boot-off": "does not start when this server does",
     "boot-auto": "starts when this server does, if it ran before",
@@ -233,7 +233,7 @@ class ModuleHost(Part):
             except Exception as error:
                 text = str(error) if isinstance(error, FarmError) else f"{type(error).__name__}: {error}"
             if text != told:
-                self._tell(keeper.config.name, "module.failed", f"is not looked after: {text}", cause=text)
+                self._tell(keeper.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=text)
             keeper.obstacle = told = text
             await asyncio.sleep(_AGAIN_S)
             if keeper.has_begun:
@@ -292,7 +292,7 @@ class ModuleHost(Part):
             return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
         if verb not in _ORDERS:
             step = f"Use one of {', '.join((*_ORDERS, *_SWITCHES, *_PAIR_ORDERS))}"
-            raise NotFound(f"order {verb}", "modules know no such order", step)
+            raise NotFound(f"order {verb}", "there is no such order for modules", step)
         if name in self._early and verb not in ("stop", "forcestop"):
             raise Refused(f"module {name}", f"it is not in force: {NOT_IN_FORCE}", "Run `farmctl apply` first")
         if not cause:
@@ -305,7 +305,9 @@ class ModuleHost(Part):
     def pair(self, name: str) -> MirrorModule:
         """A module of mode mirror. Raises Refused."""
         if name not in self._pairs:
-            raise Refused(f"module {name}", "it is not of mode mirror, so no other node has its data", "See its mode")
+            raise Refused(
+                f"module {name}", "it is not of mode mirror, so no other node has its data", "See `farmctl module list`"
+            )
         return self._pairs[name]
 
     async def _order_pair(self, name: str, verb: str, accept: str) -> Operation:
@@ -366,7 +368,7 @@ class ModuleHost(Part):
             raise NotFound(f"module {name}", f"it is on {listed(nodes)}, not on {self._me}", step)
         if keeper is None:
             known = ", ".join(self._keepers) or "none yet: see `farmctl module add --help`"
-            raise NotFound(f"module {name}", "there is no such module", f"Modules are {known}")
+            raise NotFound(f"module {name}", "there is no such module", f"Modules on this node: {known}")
         return keeper
 
     def _teller(self, name: str) -> TellWhy:

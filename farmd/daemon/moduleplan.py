@@ -29,7 +29,7 @@ from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
 
-UNDECIDED = "does not fail over by itself, as nobody decides between the two servers"
+UNDECIDED = "does not fail over by itself, as the two servers have no third vote"
 DECIDE = "choose a store for that with `farmctl third-vote`, or let a third server join"
 _KNOCK_S = 1.0
 _WEIGH_S = 10.0
@@ -84,7 +84,7 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
     needed = int(used_bytes * _IMAGE_SPARE)
     if size(image) < (least := needed + _IMAGE_ROOM_BYTES):
         cause = f"the data take {in_bytes(used_bytes)} already, and need at least {(least >> 20) + 1}M to work in"
-        raise Refused(f"--image {image}", cause, "Choose a size that they will never reach: an image does not grow")
+        raise Refused(f"--image {image}", cause, "Choose a size that the data will never reach: an image does not grow")
     if free_bytes < needed:
         cause = (
             f"the data need {in_bytes(needed)} more while they are copied into it, and {in_bytes(free_bytes)} are free"
@@ -116,7 +116,9 @@ async def look_there(
             weigh(directories),
         )
     except FarmError as error:
-        return OtherData(f"{other} loses what it has in these directories. It does not say how much: {error.cause}")
+        return OtherData(
+            f"{other} loses what it has in these directories. farmd cannot find out how much: {error.cause}"
+        )
     there, here = int(answer.data["bytes"]), found["bytes"]
     if not there:
         return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
@@ -135,7 +137,7 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
     if found := [place for place in closed if place]:
-        step = "Open it in the firewall there, between the farm's servers; nothing was changed"
+        step = "Open the port in the firewall there, between the farm's servers; nothing was changed"
         raise Refused(f"TCP {', '.join(found)}", "this server cannot reach it, and the mirror needs it", step)
 
 

@@ -57,7 +57,7 @@ class OpenIdDesk(Part):
         self._tries.check(address, time.monotonic())
         try:
             if not hmac.compare_digest(body.value("state", str).encode(), openid.challenge(verifier).encode()):
-                raise NotPermitted("login", "it was not begun in this browser", "Sign in again")
+                raise NotPermitted("login", "it did not begin in this browser", "Sign in again")
             name = await openid.person(self._provider(), code, verifier, redirect)
             account, session = self._guard.let_in(name)
         except FarmError:

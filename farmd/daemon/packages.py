@@ -66,7 +66,7 @@ def files_of(body: Body, farm_toml: Path) -> Mapping[str, StoredFile]:
 def _opened(body: Body) -> Iterator[SentPackage]:
     macros = body.values.get("macros", {})
     if not isinstance(macros, dict):
-        raise BadRequest("macros", "they are no object", "Send their names and values")
+        raise BadRequest("macros", "the value is not a JSON object", "Send their names and values")
     try:
         data = base64.b64decode(body.value("package", str), validate=True)
     except binascii.Error as error:

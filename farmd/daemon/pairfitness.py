@@ -80,7 +80,7 @@ class PairFitness:
         except FarmError:
             return
         if missing := said.data["missing"]:
-            step = f"It stays here. Mend that on {peer}, then hand it over again"
+            step = f"The module stays here. Mend that on {peer}, then hand it over again"
             raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
 
     async def _look(self, role: CopyRole) -> None:
@@ -99,7 +99,7 @@ class PairFitness:
         pair = self._config.pair
         known = () if pair is None else pair.directories
         found = (await datafolders.ask("linked", *known))[len(known) :]
-        wrong = f"has data in {', '.join(found)}, and {self._peer} does not get them" if found else ""
+        wrong = f"has data in {', '.join(found)}, and {self._peer} gets no copy of that data" if found else ""
         return wrong, _ADD_AGAIN.format(self._config.name)
 
     async def _outdated(self) -> tuple[str, str]:
@@ -107,7 +107,7 @@ class PairFitness:
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
             argv = systemd.unconfined(["readlink", f"/proc/{pid}/exe"], "farmd looks at a program", Path("/"), ())
-            program = (await command.run(argv, "See `ps`")).output.strip() if pid else ""
+            program = (await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() if pid else ""
             if program.endswith(_REPLACED):
                 wrong = f"still runs {program.removesuffix(_REPLACED)} as it was before an update"
                 return wrong, f"Run `farmctl module restart {self._config.name}`: its clients wait for some seconds"
@@ -125,7 +125,7 @@ class PairFitness:
                 return f"{before}another program listens on port {port}", "End that program: `ss -lnp` names it"
         copy = next(iter((await self._mirrors.look(self._config.name))["copies"].values()))
         argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd looks whose data these are", Path("/"), ())
-        owner = int((await command.run(argv, "See its copy")).output.strip() or 0)
+        owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         wrong = whose(owner, user, works_in=bool(self._config.pair and self._config.pair.works_in))
         if wrong:
@@ -134,7 +134,7 @@ class PairFitness:
             return "", ""
         theirs = (await self._nodes.call(self._peer, "GET", module_path(self._config.name))).data.get("settings", mine)
         differ = sorted(path for path in mine.keys() | theirs.keys() if mine.get(path) != theirs.get(path))
-        wrong = f"may not start on this server: {', '.join(differ)} is not as on {self._peer}" if differ else ""
+        wrong = f"might not start on this server: {', '.join(differ)} is not as on {self._peer}" if differ else ""
         return wrong, "Give both servers the same settings"
 
 
@@ -149,7 +149,7 @@ def whose(owner: int, user: str, *, works_in: bool) -> str:
     try:
         pwd.getpwuid(owner)
     except KeyError:
-        return f"its files belong to user {owner} of {{0}}, whom this server does not have"
+        return f"its files belong to user {owner} of {{0}}, and this server has no such user"
     if not user or not works_in:
         return ""
     try:

@@ -91,7 +91,11 @@ class PlannedOrders(Part):
     async def _give(self, order: PlannedOrder, now_s: float) -> None:
         about = {"by": order.by}
         if now_s - order.at_s > _LATE_S:
-            self._tell("planned.missed", f"{order.what}: that was planned, and this server was off then", about)
+            self._tell(
+                "planned.missed",
+                f"{order.what}: this planned order was not given, as farmd did not run here then",
+                about,
+            )
             return
         # Use the planner's present role: the account may have been removed or demoted. Root has no account. "ops on
         # node1" is the account ops, who asked through node1.
@@ -103,7 +107,7 @@ class PlannedOrders(Part):
                     self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
                 )
         except FarmError as error:
-            self._tell("planned.failed", f"{order.what}: that was planned, and could not be done: {error}", about)
+            self._tell("planned.failed", f"{order.what}: this planned order failed: {error}", about)
 
     async def _plan(self, request: Request) -> Operation:
         body = await Body.read(request, {"at", "what", "calls"})
@@ -111,7 +115,7 @@ class PlannedOrders(Part):
         if not _CLOCK.fullmatch(at):
             raise BadRequest("at", f"{at[:20]!r} is no time of the day", "Give one such as 02:00")
         if len(self._orders) >= _MOST:
-            raise BadRequest("your order", f"{_MOST} are planned already", "Forget one of them")
+            raise BadRequest("your order", f"{_MOST} are planned already", "Cancel a planned order first")
         if not all(map(_is_call, calls)):
             raise BadRequest("calls", "one of them is not an API request", "Give method, path and body of each")
         caller, now = request.state.caller, datetime.now().astimezone()

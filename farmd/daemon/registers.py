@@ -110,7 +110,9 @@ class Registers(Part):
                 await asyncio.sleep(_NEW_DISK_S)
                 if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
-                    self._tell("registers.filled", "this server's disk is new, and has all registers of mirrors now")
+                    self._tell(
+                        "registers.filled", "this server has copied the registers of all mirrors to its new disk"
+                    )
 
     async def _copied(self, copy: CopyRegisters) -> bool:
         try:

@@ -60,7 +60,7 @@ class StandbyTrial:
         own = config.scripts / SCRIPT
         script = own.read_text() if self._keeper.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
         if not script:
-            step = f"Write a script {own} that starts it and asks it something, on both servers"
+            step = f"Write a script {own} on both servers that starts the application and tests it"
             raise NotFound(name, "nothing says how to start it on a clone of its data", step)
         wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
         replace_file(self._folder / TRIAL_WANTED, json.dumps(wanted).encode())

@@ -208,7 +208,7 @@ def _problems(
     if len(config.voters) == 2 and config.profile is Profile.EXCLUSIVE and not has_third_vote(config):
         yield ProblemData(
             severity="warning",
-            text="nobody decides between the two servers: if one fails, the other one stops serving, too",
+            text="the two servers have no third vote: if one server fails, the other server stops serving, too",
             next_step="Choose a store for that with `farmctl third-vote`, or let a third server join",
             order="third-vote",
         )
@@ -250,7 +250,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     is_in = report.view is not None and report.started and config.me.id in report.view.members
     if serving and not is_in:
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
-        step = f"Wait: {listed(serving)} let it in within {longest_s} s. Each recent failure makes the wait longer"
+        step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
         return step, ""
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     me = config.me.name
@@ -282,7 +282,7 @@ def _member_problems(config: FarmConfig, member: MemberData, *, is_needed: bool)
         do_without = "" if is_needed else f". To do without it: farmctl remove {member['name']}"
         yield ProblemData(
             severity="warning",
-            text=f"{member['name']} has left the farm: it was told to, or shuts down",
+            text=f"{member['name']} has left the farm: somebody ordered that, or the server shuts down",
             next_step=f"It comes back when farmd starts there{do_without}",
         )
     if member["state"] == MemberState.UNHEARD:

@@ -261,7 +261,7 @@ class StoryDesk(Part):
         teller = wanted.rpartition("-")[0]
         if teller in self._nodes.others:
             return cast(StoryData, (await self._nodes.call(teller, "GET", f"/v1/stories/{quote(wanted)}")).data)
-        raise NotFound(f"story {wanted}", "there is none", "See `farmctl story`")
+        raise NotFound(f"story {wanted}", "there is no such story", "See `farmctl story`")
 
     async def _testify(self, request: Request) -> TestimonyData:
         query = Query(request, {"since", "until"})

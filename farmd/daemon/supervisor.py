@@ -72,7 +72,7 @@ class EngineSupervisor:
             launcher,
             self._hear,
             self._tell_process,
-            "Look again in a second; else see the log",
+            "Try again in a second; if it stays so, see `journalctl -u farm-engine`",
         )
         self._on_event = on_event
         self._tell = tell
@@ -219,7 +219,7 @@ class EngineSupervisor:
                 return  # No edit keeps the engine from starting.
         with suppress(FarmError):
             if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
-                self._tell("configuration.edited", f"no engine can begin with farm.toml as it was edited: {edit}")
+                self._tell("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
 
     async def _take_over(self, link: Line) -> bool:
         """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""

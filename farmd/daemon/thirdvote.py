@@ -119,7 +119,7 @@ class VoteKeeper(Part):
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
                 return self._asking.result()
             self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
-        raise no_answer(self._config.third_vote, f"nothing came within {_ANSWER_S:g} s")
+        raise no_answer(self._config.third_vote, f"no answer came within {_ANSWER_S:g} s")
 
     def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
         if isinstance(command, ReadVote):
@@ -151,7 +151,7 @@ async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) 
     try:
         await asyncio.wait_for(asyncio.to_thread(store.read, _register(after)), _ANSWER_S)
     except (PeerError, TimeoutError) as error:
-        cause = error.cause if isinstance(error, PeerError) else f"nothing came within {_ANSWER_S:g} s"
+        cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
         step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
         raise Refused(f"the store {after.third_vote}", f"{after.me.name} cannot use it: {cause}", step) from error
 
@@ -184,7 +184,7 @@ class Marks:
         """Raises Refused if the record was written with keys that this server never had."""
         if self._of(held) not in {"", self.now, *self.others, *self.former}:
             step = "Let it join again: see `farmctl replace`. If both servers say so, delete the record in the store"
-            raise Refused("this server", "the cluster has newer keys, so it is out and gets no vote", step)
+            raise Refused("this server", "the cluster has newer keys, so this server is out and gets no vote", step)
 
     def is_old(self, held: StoredValue) -> bool:
         """Whether the record was written with former keys, which a removed server still knows."""

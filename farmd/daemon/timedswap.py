@@ -73,7 +73,9 @@ class TimedSwaps(Part):
         # Behind a balancer this node may not be able to reach the VIP as a client does.
         check = clients_check(module) if self._config.filters else None
         asked = check.target if check else ""
-        self._last[name] = TimedSwapData(asked=asked, running=True, pause_ms=0, trouble="it has not left yet")
+        self._last[name] = TimedSwapData(
+            asked=asked, running=True, pause_ms=0, trouble="the module has not left this node yet"
+        )
         self._tasks.start(self._time(module, check, self._last[name]))
         return done
 
@@ -105,7 +107,7 @@ class TimedSwaps(Part):
                     state = self._modules.state_of(module.name)
                     is_here = state.startswith(_CHANGES)
                     if is_here and has_left:
-                        result["trouble"] = "it has come back"
+                        result["trouble"] = "the module has come back to this node"
                         break
                     if is_here and state not in _SERVES:
                         continue  # It may still answer its own node, but the filter keeps all other clients out.

@@ -112,7 +112,7 @@ class PackageUpgrade(Part):
         body = await Body.read(request, {"sha256", "everywhere"})
         digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
-            raise Refused("the package", "another one is being installed", "See `farmctl status` in a minute")
+            raise Refused("the package", "another package is being installed", "See `farmctl status` in a minute")
         await self._check()
         words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
         if everywhere:
@@ -139,7 +139,7 @@ class PackageUpgrade(Part):
         """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
         package = self._folder / _COMING
         if not package.exists() or hashlib.sha256(package.read_bytes()).hexdigest() != sha256:
-            raise Refused("the package", "it has not come whole", "Send it again")
+            raise Refused("the package", "it arrived incomplete or damaged", "Send it again")
         return package
 
     async def _check(self) -> None:

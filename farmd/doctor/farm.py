@@ -73,7 +73,7 @@ def port(facts: PortFacts) -> Finding:
     if facts.error == errno.EADDRNOTAVAIL:
         return fail(
             "port",
-            f"{facts.address} stands in farm.toml for this server, but is not one of its addresses",
+            f"farm.toml gives this server the address {facts.address}, but no interface has it",
             "Give an interface this address, or correct farm.toml",
         )
     holder = facts.holder

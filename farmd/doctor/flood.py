@@ -128,4 +128,6 @@ def _judge_peer(interface: str, name: str, number: int, tally: FloodTally, fix: 
             f"{interface}: frames of {name} to the virtual MAC arrive, but it did not say whether ours do",
             "Run the test on both nodes at the same time, or for longer: --for 20",
         )
-    return ok("flooding", f"{interface}: frames to the virtual MAC arrive from and at {name}")
+    return ok(
+        "flooding", f"{interface}: frames to the virtual MAC pass in both directions between this node and {name}"
+    )

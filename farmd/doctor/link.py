@@ -89,7 +89,11 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     if kind == "bond" and not native:
         return ok("attach-mode", f"{facts.name}: generic, as a bond would hand the filter on to its members")
     if kind == "veth" and directed:
-        how = "native, because farm.toml says so" if native else "generic, which sends frames on whatever its peer does"
+        how = (
+            "native, because farm.toml says so"
+            if native
+            else "generic, which forwards frames with any settings of the veth's other end"
+        )
         return ok("attach-mode", f"{facts.name}: {how}")
     if kind == "veth" and native:
         return fail(

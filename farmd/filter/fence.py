@@ -25,7 +25,7 @@ def put(program: Program, ifindex: int) -> None:
     """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError."""
     lib.farm_log_start()
     if (error := lib.farm_fence_attach(program.fd, ifindex)) < 0:
-        raise kernel_error(f"interface {ifindex}", error, "what leaves it cannot be guarded")
+        raise kernel_error(f"interface {ifindex}", error, "the filter for outgoing packets cannot be attached")
 
 
 def take_away(ifindex: int) -> None:

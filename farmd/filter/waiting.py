@@ -41,7 +41,7 @@ def put_in_place(pin_dir: Path, number: int) -> None:
     if not folder(pin_dir).is_dir():
         return
     if number_of(folder(pin_dir)) != number:
-        raise KernelError("the filter", "farmd has loaded yet another one meanwhile", "Wait: another engine starts")
+        raise KernelError("the filter", "farmd has loaded a newer filter meanwhile", "Wait: another engine starts")
     with Program.get(folder(pin_dir) / "filter") as program, Program.get(folder(pin_dir) / "fence") as guard:
         for pin in pin_dir.glob("link-*"):
             with FilterLink.get(pin) as link:

@@ -77,7 +77,7 @@ class PlainProcesses:
             self._running[program.unit] = _begin(program)
         except OSError as error:
             cause = f"it cannot be started: {reason(error)}"
-            raise KernelError(program.unit, cause, "See farmd's log") from error
+            raise KernelError(program.unit, cause, "See the output of farmd") from error
 
     async def runs(self, program: LastingProcess) -> bool:
         """Whether the process that `start` began has not ended."""
@@ -166,4 +166,4 @@ class SystemdUnits:
 
 
 def _under_way(unit: str) -> Refused:
-    return Refused(unit, "the last one still goes on", "Wait for its end")
+    return Refused(unit, "its previous run has not ended", "Wait until that run ends")

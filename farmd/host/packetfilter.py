@@ -39,7 +39,7 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
             attach(ear, program)
             ear.bind((interface, protocol))
         except OSError as error:
-            cause = f"it cannot be heard: {reason(error)}"
+            cause = f"farmd cannot listen for frames on it: {reason(error)}"
             raise KernelError(f"interface {interface}", cause, "See `ip link`") from error
         undo.pop_all()
     return ear

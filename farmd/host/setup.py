@@ -250,7 +250,7 @@ def _promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
         work.record.promiscuous.append(facts.name)
         work.save()
         route.link("set", index=facts.ifindex, flags=_IFF_PROMISC, change=_IFF_PROMISC)
-        why = "a bridge" if facts.kind == "bridge" else "it has no room in a unicast filter"
+        why = "a bridge" if facts.kind == "bridge" else "its unicast filter has no room for the virtual MAC"
         work.changes.append(f"{facts.name} is promiscuous: {why}")
 
 

@@ -151,7 +151,9 @@ async def last_line(invocation: str) -> str:
 async def _written(invocation: str, lines: int) -> str:
     """The last lines that a service wrote itself in this run."""
     match = f"_SYSTEMD_INVOCATION_ID={invocation}"
-    end = await command.run(["journalctl", "--quiet", "--output=cat", f"--lines={lines}", match], "See its log")
+    end = await command.run(
+        ["journalctl", "--quiet", "--output=cat", f"--lines={lines}", match], "Install systemd's journalctl"
+    )
     return end.output
 
 

@@ -66,7 +66,7 @@ def look(
     if lost := set(own) - there.keys():
         isolation = f"this server has no address {listed([str(address) for address in lost])}"
         if name := next((others[address] for address in there if address in others), ""):
-            isolation += f", but has that of {name}"
+            isolation += f", but has an address of {name}"
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
     return HostPicture(links, missing, astray, is_quiet(interfaces, vips), isolation, remedy)
 

@@ -56,7 +56,9 @@ class RemoteServer(Client):
 
     def _timed_out(self, method: str) -> TimedOut:
         cause = f"it did not answer within {self.timeout_s:g} s"
-        return TimedOut(f"farmd on {self._address}", cause, "See its log there, then try it again with a new token")
+        return TimedOut(
+            f"farmd on {self._address}", cause, "See `journalctl -u farmd` there, then try again with a new token"
+        )
 
     def _unreachable(self, error: OSError) -> PeerError:
         return unreachable(self._address, error)
@@ -72,7 +74,7 @@ def authority_of(address: str, token: JoinToken) -> str:
     pem, date = ask_authority(address, _AUTHORITY_S)
     if fingerprint(pem) != token.authority:
         step = "Copy the whole line again; if it is right, somebody on the network answers for that address"
-        raise Refused(f"server {address}", "it is not of the cluster that the token is for", step)
+        raise Refused(f"server {address}", "it is not a member of the cluster that made the token", step)
     _compare_clocks(address, date)
     return pem
 
@@ -96,8 +98,10 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 def _compare_clocks(address: str, date: str | None) -> None:
     """Refused if the clocks differ: this server would reject the cluster's certificates without a clear reason."""
     if date is not None and abs(time.time() - parsedate_to_datetime(date).timestamp()) > _CLOCKS_S:
-        cause = f"it says {formatdate(usegmt=True)}, and the one of {address} says {date}"
-        raise Refused("this server's clock", cause, "Set the wrong one: `timedatectl set-ntp true`, or `date --set`")
+        cause = f"it says {formatdate(usegmt=True)}, but the clock of {address} says {date}"
+        raise Refused(
+            "this server's clock", cause, "Correct the wrong clock: `timedatectl set-ntp true`, or `date --set`"
+        )
 
 
 def unreachable(address: str, error: OSError | http.client.HTTPException) -> PeerError:

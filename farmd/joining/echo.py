@@ -29,8 +29,10 @@ def answering(address: str, port: int, orders_port: int) -> Iterator[None]:
             try:
                 one.bind((address, number))
             except OSError as error:
-                step = f"See who has it: `ss -{kind[0].lower()}lnp sport = {number}`"
-                raise KernelError(f"{kind} port {number}", f"it cannot be had: {reason(error)}", step) from error
+                step = f"See which program uses the port: `ss -{kind[0].lower()}lnp sport = {number}`"
+                raise KernelError(
+                    f"{kind} port {number}", f"this server cannot listen on it: {reason(error)}", step
+                ) from error
         orders.listen()
         listener.settimeout(_TRY_S / 5)
 
@@ -82,4 +84,4 @@ def check(own: str, address: str, port: int, orders_port: int, nonce: bytes) -> 
 
 
 def _opening(protocol: str, port: int) -> str:
-    return f"Let it through on both servers: `nft insert rule inet filter input {protocol} dport {port} accept`"
+    return f"Open the port on both servers: `nft insert rule inet filter input {protocol} dport {port} accept`"

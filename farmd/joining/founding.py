@@ -127,7 +127,7 @@ def address_beside(other: Address) -> Address:
         if other not in own.network or own.network.prefixlen == own.max_prefixlen:
             continue
         if other.version == 4 and own.network.num_addresses > 2 and other in (own.network[0], own.network[-1]):
-            cause = f"it means all of network {own.network}, so no client can connect to it"
+            cause = f"it is the network or broadcast address of {own.network}, so no client can connect to it"
             raise Refused(f"address {other}", cause, "Give one that a server could have")
         return own.ip
     step = "Give an address of a network that this server is in: see `ip address`"

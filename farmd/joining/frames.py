@@ -61,7 +61,10 @@ def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
             return config.delivery
         if not may_change:
             cause = "its port of the switch does not get the frames that clients send to the VIPs"
-            step = "Let it flood unknown unicast there; in a hypervisor allow promiscuous mode for both servers' ports"
+            step = (
+                "Let the switch flood unknown unicast to that port; "
+                "in a hypervisor allow promiscuous mode for both servers' ports"
+            )
             raise Refused("the new server", cause, step)
     if _is_answered(link, sender=_NOT_OURS, answer_to=link.mac, answer_from=_NOT_OURS):
         return Delivery.DIRECTED

@@ -38,7 +38,7 @@ class JoinToken:
             data = b""
         if len(data) != _AUTHORITY_BYTES + _SECRET_BYTES:
             step = "Copy the whole line that `farmctl init` or `farmctl invite` printed"
-            raise BadRequest("the token", "it is not whole", step)
+            raise BadRequest("the token", "it is incomplete or mistyped", step)
         return cls(data[:_AUTHORITY_BYTES], data[_AUTHORITY_BYTES:])
 
     def render(self) -> str:

@@ -70,7 +70,9 @@ class Farm:
             if time.monotonic() - began > seconds:
                 reason = f"; the last answer was: {last}" if last else ""
                 subject = f"lab {self.lab.plan.name}"
-                raise TimedOut(subject, f"{seconds:.0f} s were not enough until {what}{reason}", "Read the nodes' logs")
+                raise TimedOut(
+                    subject, f"the lab waited {seconds:.0f} s in vain until {what}{reason}", "Read the nodes' logs"
+                )
             time.sleep(_POLL_S)
 
     def last_event(self, node: str) -> int:

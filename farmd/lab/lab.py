@@ -92,7 +92,7 @@ class Lab:
             if present is not None and present != self.plan and _is_whole(present):
                 raise Refused(
                     f"lab {self.plan.name}",
-                    "it exists with another shape",
+                    "it exists already, with other options",
                     "Run `farmctl lab down`, or use another name",
                 )
             if present != self.plan or not _is_whole(self.plan):
@@ -136,7 +136,7 @@ class Lab:
         """A member as a server that can be rebooted and powered off. Refused if this lab has none."""
         member = self._member(host)
         if not self.plan.servers:
-            raise Refused(f"lab {self.plan.name}", "its nodes are no whole servers", "Build one with `--servers 3`")
+            raise Refused(f"lab {self.plan.name}", "its nodes are not whole servers", "Build one with `--servers 3`")
         return Server(member.name, member.namespace, self.plan.home(member))
 
     def api(self, host: str) -> Client:

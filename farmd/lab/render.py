@@ -227,7 +227,7 @@ def split_pairs(plan: LabPlan, groups: Sequence[Sequence[str]]) -> list[tuple[st
         for name in group:
             full = name if name == GATEWAY_NAME else plan.host(name).name
             if side.setdefault(full, index) != index:
-                raise FarmError(name, "it stands in two groups of the split", "Name each host once")
+                raise FarmError(name, "it is in two groups of the split", "Name each host once")
     everybody = [*(host.name for host in plan.hosts), GATEWAY_NAME]
     return [pair for pair in permutations(everybody, 2) if side.get(pair[0], 0) != side.get(pair[1], 0)]
 

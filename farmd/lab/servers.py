@@ -200,7 +200,7 @@ class Server:
         while not condition():
             if time.monotonic() > deadline:
                 log = self.home / "console.log"
-                raise TimedOut(self.name, f"{seconds:.0f} s were not enough until {what}", f"Read {log}")
+                raise TimedOut(self.name, f"the lab waited {seconds:.0f} s in vain until {what}", f"Read {log}")
             time.sleep(_POLL_S)
 
 

@@ -54,7 +54,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--host", type=ip_address, default="127.0.0.1", help=words)
     parser.add_argument("--port", type=int, default=METRICS_PORT, help="TCP port to listen on (default: %(default)s)")
     parser.add_argument(
-        "--state-dir", type=Path, help="where totals outlive this process; without it they begin with the event log"
+        "--state-dir", type=Path, help="folder that keeps totals across restarts; default: count from the event log"
     )
     arguments = parser.parse_args()
     if arguments.state_dir is not None and not os.access(arguments.state_dir, os.W_OK | os.X_OK):

@@ -132,7 +132,9 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     entry = next((one for one in entries() if one.name == name), None)
     if entry is None:
         known = ", ".join(one.name for one in entries())
-        raise NotFound(f"module {name}", "there is no such folder, package or ready module", f"Ready are {known}")
+        raise NotFound(
+            f"module {name}", "there is no such folder, package or ready module", f"The ready modules are {known}"
+        )
     is_mirror = entry.mode == ModuleMode.MIRROR
     if wanted.image and not is_mirror:
         raise BadRequest("--image", f"{name} copies no data to another server", "Leave --image out")

@@ -269,7 +269,7 @@ class ModuleMachine:
         if is_counted and not self.loops.allow(now_s) and (may_stay_ill or self.others_can):
             if may_stay_ill:
                 self.left_ill = True
-                text = f"is left as it is after {self.loops.max_loop} restarts that did not help: {cause}"
+                text = f"is left running after {self.loops.max_loop} restarts that did not help: {cause}"
                 return [Report("module.left_ill", text, cause)]
             text = f"{_FOR_GOOD} after {self.loops.max_loop} restarts that did not help: {cause}"
             return [*self._give_up("module.gave_up", text, cause), *self._advance()]

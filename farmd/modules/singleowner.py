@@ -74,7 +74,7 @@ class SingleOwner:
         if chosen is None:
             self.why = "no node can run it"
         elif chosen == seen.me:
-            self.why = "" if seen.me in seen.able or not seen.able else "another node shall run it"
+            self.why = "" if seen.me in seen.able or not seen.able else "another node is chosen to run it"
         else:
             self.why = f"{names.get(chosen, 'another node')} runs it"
         self.is_elsewhere = chosen not in (None, seen.me)

@@ -337,7 +337,7 @@ class TakeoverMachine:
             self._wait(self._refusal or Obstacle(f"nobody serves it yet, and {self._peer} may have newer data"))
             return []
         reason = f"{self._peer} is gone" if not seen.peer_in_view else "nobody serves it"
-        reason = reason if seen.wanted else f"{self._peer} shall run it, and lacks what this copy has"
+        reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"
         news: list[PairCommand] = [] if self._refusal else [TellPair("module.takes_over", f"takes over: {reason}")]
         self.state, self.why = PairState.TAKING, reason
         return [*news, self._direct(MirrorVerb.PROMOTE)]
@@ -351,8 +351,8 @@ class TakeoverMachine:
             return []
         if now_s - self._fenced_since_s < FENCED_S:
             return []
-        why = "does not look after it" if seen.peer_in_view else "has no clients"
-        text = f"asks {self._peer} for it, which is primary and {why}"
+        why = "does not manage the module" if seen.peer_in_view else "has no clients"
+        text = f"asks {self._peer} to hand over: {self._peer} is primary, but {why}"
         news: list[PairCommand] = [] if self._has_asked else [TellPair("module.asks", text)]
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
         return [*news, AskForIt(if_idle=seen.peer_in_view)]

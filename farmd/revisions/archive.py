@@ -51,7 +51,7 @@ class RevisionArchive:
         for one in reversed(self.all()):
             if one.revision.number == number:
                 return one.revision
-        raise NotFound(f"revision {number}", "this server has not kept it", "See `farmctl history`")
+        raise NotFound(f"revision {number}", "this server does not have that revision", "See `farmctl history`")
 
     def add(self, revision: Revision) -> None:
         """Keep it: it is the newest. Durable when this returns. Raises OSError."""

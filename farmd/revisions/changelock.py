@@ -41,7 +41,7 @@ class ChangeLock:
         if newest.rank > based_on:
             raise overtaken(newest)
         if self.rank != wanted.rank and ((self.rank and now_ns < self.until_ns) or wanted.made_at <= self.latest):
-            step = "Look at it in a moment with `farmctl history`, then apply yours"
+            step = "See that change in a moment with `farmctl history`, then apply your change"
             raise Refused("the configuration", "somebody else is changing it right now", step)
         self.rank, self.until_ns, self.latest = wanted.rank, now_ns + LOCK_NS, wanted.made_at
 
@@ -58,7 +58,7 @@ class ChangeLock:
 def overtaken(newest: Revision) -> Refused:
     """For a change that is based on an old revision."""
     cause = f"{newest.made_by} has changed it meanwhile (revision {newest.number}: {newest.why})"
-    return Refused("the configuration", cause, "See what with `farmctl history`; then apply yours again")
+    return Refused("the configuration", cause, "See that change with `farmctl history`; then apply your change again")
 
 
 def has_majority(voters: Voters, agreed: Collection[NodeId]) -> bool:

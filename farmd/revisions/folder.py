@@ -151,7 +151,7 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     with writing(kept, "See `df`"):
         replace_file(kept, text)
     put(here if here is not None and is_known else known[0], farm_toml, own=used.farm_toml)
-    return f"this server goes on with the files of before; farm.toml as it was edited is {kept} now"
+    return f"farmd has restored the configuration from before the edit; the edited farm.toml is kept as {kept}"
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:

@@ -38,7 +38,7 @@ def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str
         ring = replace(ring, keys={ring.active: ring.keys[ring.active], following: secrets.token_bytes(KEY_BYTES)})
     elif step is KeyStep.USE:
         if following not in ring.keys:
-            raise Refused("the keys", "there is no new one yet", "Run `farmctl rekey`")
+            raise Refused("the keys", "there is no new key yet", "Run `farmctl rekey`")
         ring = replace(ring, active=following)
     else:
         ring = replace(ring, keys={ring.active: ring.keys[ring.active]})

@@ -83,7 +83,7 @@ def kernel_headers(
         return
     pair = _newest_pair(sources)
     if pair is None:
-        cause = f"there are none for {release}, and bcc cannot compile without"
+        cause = f"there are none for {release}, and bcc needs them to compile the probes"
         debian = _DEBIAN.get(platform.machine(), platform.machine())
         raise FarmError("kernel headers", cause, f"Install them: `apt-get install linux-headers-{debian}`")
     with TemporaryDirectory(prefix="farmd-headers-") as tree:

@@ -180,7 +180,7 @@ def test_a_switch_that_floods_passes_the_flooding_test(calm_farm: Farm) -> None:
     for node, other in (("node1", "node2"), ("node2", "node1")):
         code, findings = found[node]
         texts = {each["text"]: each["level"] for each in findings["flooding"]}
-        assert texts[f"eth0: frames to the virtual MAC arrive from and at {other}"] == "ok"
+        assert texts[f"eth0: frames to the virtual MAC pass in both directions between this node and {other}"] == "ok"
         assert texts["eth0: no test frame of node3 arrived"] == "warn"
         assert code == 0
 

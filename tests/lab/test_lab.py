@@ -84,7 +84,7 @@ def test_another_shape_under_the_same_name_is_refused() -> None:
     lab = Lab(LabPlan(lab_name(), nodes=1, clients=1))
     try:
         lab.up()
-        with pytest.raises(Refused, match="another shape"):
+        with pytest.raises(Refused, match="with other options"):
             Lab(LabPlan(lab.plan.name, nodes=2, clients=1)).up()
     finally:
         lab.down()

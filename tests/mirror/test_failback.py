@@ -208,7 +208,7 @@ def test_names_outside_of_the_directory_are_not_found(pair: LogPair) -> None:
     os.link(pair.backing / "file", pair.pair.base / "outside")
     pair.part()
     (pair.mount / "file").rename(pair.mount / "moved")
-    with pytest.raises(AssertionError, match="names that are not found"):
+    with pytest.raises(AssertionError, match="cannot find the paths"):
         pair.fail_back()
 
 

@@ -111,9 +111,9 @@ def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path)
     backing, folder = place(disk, files)
     pack(backing, SIZE, folder)
     (backing / "newer").touch()
-    with pytest.raises(Refused, match="newer is beside it"):
+    with pytest.raises(Refused, match="newer is beside the image"):
         pack(backing, SIZE, folder)
-    with pytest.raises(Refused, match="newer is beside it"):
+    with pytest.raises(Refused, match="newer is beside the image"):
         unpack(backing, folder)
     assert sorted(os.listdir(backing)) == [IMAGE_FILE, "newer"]
 

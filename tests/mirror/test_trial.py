@@ -120,7 +120,7 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         process.wait()
         assert place.exists()
         told = result(nodes.two, tidy(nodes.two))
-        assert (told["good"], told["said"]) == (False, "it was cut off")
+        assert (told["good"], told["said"]) == (False, "the trial was interrupted")
 
         # A primary is not tried.
         assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]

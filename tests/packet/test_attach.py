@@ -236,7 +236,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
         made.close()
 
     number = waiting.number_of(waiting.folder(fresh.pin_dir))
-    with pytest.raises(KernelError, match="yet another one"):
+    with pytest.raises(KernelError, match="a newer filter"):
         fresh.run(waiting.put_in_place, fresh.pin_dir, number - 1)
     fresh.run(waiting.put_in_place, fresh.pin_dir, number)
 

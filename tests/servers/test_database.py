@@ -67,7 +67,7 @@ def test_a_swap_to_a_server_where_it_cannot_start_fails_and_says_why(lab: Lab) -
     database.must(lab, there, "chmod", "+x", program)
     assert failed.returncode == ExitCode.FAILED
     assert f"it did not start on {there}" in failed.stderr
-    assert "It runs here again" in failed.stderr
+    assert "The module runs here again" in failed.stderr
     database.must(lab, there, "farmctl", "module", "start", "db")
     in_order(lab, here)
 

@@ -98,11 +98,11 @@ def test_a_session_ends_when_idle_after_a_day_and_with_another_password() -> Non
     gone = known | {"ops": replace(ops, role=AccessRole.NOBODY)}
     for who, shown, now_s, why in (
         (known, text, 2001 + passes.IDLE_S, "30 minutes"),
-        (known, used, 1001 + passes.SESSION_S, "long enough"),
-        (changed, text, 2000, "not good any more"),
-        (gone, text, 2000, "not good any more"),
-        (known, "x", 2000, "not good any more"),
-        (known, passes.issue(RING, OPS, 2000, "x"), 2000, "not good any more"),
+        (known, used, 1001 + passes.SESSION_S, "has expired"),
+        (changed, text, 2000, "not valid any more"),
+        (gone, text, 2000, "not valid any more"),
+        (known, "x", 2000, "not valid any more"),
+        (known, passes.issue(RING, OPS, 2000, "x"), 2000, "not valid any more"),
     ):
         with pytest.raises(NotPermitted, match=why):
             passes.read_session(RING, who, shown, now_s)

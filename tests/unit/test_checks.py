@@ -390,7 +390,7 @@ def test_what_farmd_itself_lacks_is_no_fault_of_the_application(monkeypatch: pyt
         refused.__context__ = OSError(errno.EMFILE, "Too many open files")
         check.says = refused
         check.event.set()
-        await until(lambda: "farmd cannot look" in watch.text)
+        await until(lambda: "farmd cannot run the check" in watch.text)
         assert watch.state is ResourceState.UP
 
         check.says = CheckFailed("it cannot be reached")

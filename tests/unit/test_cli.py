@@ -126,7 +126,8 @@ def test_a_missing_daemon_is_6(tmp_path: Path) -> None:
     result = farmctl("--socket", str(tmp_path / "api.sock"), "status")
     assert (result.returncode, result.stdout) == (6, "")
     assert result.stderr == (
-        f"farmctl: socket {tmp_path}/api.sock: there is no such socket, so farmd does not run or serves another one. "
+        f"farmctl: socket {tmp_path}/api.sock: there is no such socket, so farmd does not run, "
+        "or listens on another socket. "
         "See `systemctl status farmd`: if it is active, try again in some seconds. --socket names another socket.\n"
     )
 

@@ -94,7 +94,7 @@ def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served, capsys: pytest
     farm.backend.status = taken_back  # type: ignore[method-assign]
 
     assert ctl(farm, "drain", "node2") != 0
-    assert "somebody has ended it" in capsys.readouterr().err
+    assert "somebody has ended the drain" in capsys.readouterr().err
 
 
 def test_a_node_that_is_away_stays_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:

@@ -126,7 +126,7 @@ def test_several_directories_are_named_and_have_their_own_exclusions(
         ("data", 2, "is the same"),
         ("link", 2, "is the same"),
         ("data/below", 2, "is below"),
-        ("other/data", 2, "its name 'data'"),
+        ("other/data", 2, "has the name 'data' already"),
         ("missing", 4, "no such directory"),
         ("a b", 2, "letters, digits"),
     ],

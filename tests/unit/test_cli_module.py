@@ -73,7 +73,7 @@ def test_a_swap_ends_well_when_the_other_node_has_it(
 def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """This node is SECOND for a while, and the other one PRIM until a check has looked."""
     nodes_say(monkeypatch, [PRIM, *[SECOND] * 5, PRIM], [SECOND, STARTS, PRIM | {"serving": False}, GAVE_UP])
-    with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. It runs here again"):
+    with pytest.raises(FarmError, match=r"did not start on node2: .* ended with status 1. The module runs here again"):
         swap(SESSION, "db")
 
 

@@ -125,7 +125,7 @@ def test_colour_changes_no_letter_and_no_column() -> None:
 def test_a_node_without_a_view_is_not_healthy() -> None:
     status = farm_status()
     status["view"] = None
-    assert unhealthy(status) == ["the others have not let this node in yet"]
+    assert unhealthy(status) == ["the other nodes have not let this node in yet"]
     for each in status["members"]:
         each["state"] = MemberState.JOINING
     assert unhealthy(status)[0] == "the nodes have not agreed on who serves"

@@ -560,7 +560,7 @@ def test_servers_with_neighbouring_keys_understand_each_other() -> None:
     assert not set(rings[0].keys.values()) & set(rings[-1].keys.values())
     assert {each.hash_key for each in rings} == {rings[0].hash_key}  # Clients stay where they are.
     assert (files[2].keys["ca.pem"], files[3].keys["ca.pem"]) == ("old", "new")
-    with pytest.raises(Refused, match="no new one"):
+    with pytest.raises(Refused, match="no new key"):
         after(KeyStep.USE, files[0], lambda *_: ("", ""))
 
 
@@ -588,7 +588,7 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 2).keepers["node0"]
     api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
 
-    with pytest.raises(BadRequest, match="remove and keys: they are several changes"):
+    with pytest.raises(BadRequest, match="remove and keys: these are several changes"):
         api._wanted(Body({"remove": "node1", "keys": "add", "confirm": False}), keeper.newest())
     files, why = api._wanted(Body({"remove": "node1", "keys": None}), keeper.newest())
     assert why == "node1 is removed"

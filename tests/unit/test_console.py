@@ -471,10 +471,10 @@ def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
         await site.sign_in("admin")
         assert "Change monitor" in words((await site.browse("GET", "/users?name=monitor"))[1])
         status, page = await site.browse("POST", "/users", name="monitor", role="admin", password="another one")
-        assert (status, "somebody of this name" in words(page)) == (409, True)
+        assert (status, "an account of this name" in words(page)) == (409, True)
         status, page = await site.browse("POST", "/users", name="monitor", role="monitor", token="1")
         assert status == 409
-        assert "somebody of this name" in page.partition("Let a program in")[2]
+        assert "an account of this name" in page.partition("Let a program in")[2]
         assert await site.browse("POST", "/users?name=monitor", name="monitor", role="control") == (303, "/users")
         status, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
         assert status == 200
@@ -684,7 +684,7 @@ def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Pat
         for new, count in ((f"# one\n{text}", 0), (text.replace("[farm]", '[farm]\ndelivery = "external"', 1), 1)):
             assert new != text
             _, page = await site.browse("POST", "/configuration", do="check", revision="0", text=new)
-            assert page.count("its connections are reset: node0.") == count, page
+            assert page.count("their connections are reset: node0.") == count, page
             assert "are reset" not in page.partition('<table class="diff">')[2].partition("</table>")[0]
 
     run(story)

@@ -338,9 +338,9 @@ def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
                 copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
         await site.sign_in("admin")
         page = (await site.browse("GET", "/"))[1]
-        assert answers(page) == ["shopdb is down", CALM[1], "Say whose files count for shopdb"]
+        assert answers(page) == ["shopdb is down", CALM[1], "Say which server has the right files for shopdb"]
         page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        assert answers(page) == ["Nobody serves it yet", "Say whose files count for shopdb"]
+        assert answers(page) == ["Nobody serves it yet", "Say which server has the right files for shopdb"]
         order = "/order/first?modules=shopdb&node=node2"
         assert order in page
         await site.browse("POST", order)

@@ -174,7 +174,7 @@ def test_who_waits_to_be_let_in_is_not_told_to_serve_alone() -> None:
         return next(one["next_step"] for one in shown if "has no lease" in one["text"])
 
     assert "ready node1 --alone" in step(report)
-    assert step(replace(report, peers=serving)).startswith("Wait: node2 and node3 let it in within 60 s")
+    assert step(replace(report, peers=serving)).startswith("Wait: node2 and node3 will let this node in within 60 s")
 
 
 def test_status_says_when_exclusion_cannot_be_promised() -> None:
@@ -191,7 +191,7 @@ def test_two_servers_are_told_what_happens_when_one_fails() -> None:
     def texts(config: FarmConfig) -> str:
         return str(farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"])
 
-    assert "the other one stops serving, too" in texts(two)
+    assert "the other server stops serving, too" in texts(two)
     assert "stops serving" not in texts(replace(two, third_vote="file:/shared"))
     assert "stops serving" not in texts(farms.config())
 
@@ -421,10 +421,10 @@ def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None
 
 def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_missed() -> None:
     shop = module("shop", wanted=True)
-    shop["waits_for"] = "it has no content until you say whose files count"
+    shop["waits_for"] = "it has no content until you say which server has the right files"
     shop["way_out"] = "Run `farmctl module prim shop` there"
     (found,) = module_problems([shop])
-    assert found["text"].endswith(": it has no content until you say whose files count")
+    assert found["text"].endswith(": it has no content until you say which server has the right files")
     assert found["next_step"] == "Run `farmctl module prim shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
     assert found["next_step"].startswith("Mend that here")  # Else people would wait for ever.

@@ -65,8 +65,14 @@ def test_what_is_not_ours_is_passed_over() -> None:
 def test_a_switch_that_floods_is_well_on_both_sides() -> None:
     one, two = exchange(3, flooded=True)
 
-    assert levels(FARM, one)["eth0: frames to the virtual MAC arrive from and at node2"] == Level.OK
-    assert levels(OTHER, two)["eth0: frames to the virtual MAC arrive from and at node1"] == Level.OK
+    assert (
+        levels(FARM, one)["eth0: frames to the virtual MAC pass in both directions between this node and node2"]
+        == Level.OK
+    )
+    assert (
+        levels(OTHER, two)["eth0: frames to the virtual MAC pass in both directions between this node and node1"]
+        == Level.OK
+    )
 
 
 def test_a_port_that_does_not_flood_fails_on_both_sides() -> None:

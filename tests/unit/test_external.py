@@ -66,10 +66,10 @@ def test_a_vip_may_be_a_nodes_own_address_only_where_nothing_filters() -> None:
             GOOD.replace('"10.77.0.100"\n', '"10.77.0.100"\non_host = false\n', 1),
             '14:1: "on_host" is for delivery "external"; with "flood" a VIP is on every node.',
         ),
-        (EXTERNAL + '[health]\nlisten = "0.0.0.0:80"\n', '29:10: port 80 is that of rule "web".'),
+        (EXTERNAL + '[health]\nlisten = "0.0.0.0:80"\n', '29:10: rule "web" uses port 80 already.'),
         (
             EXTERNAL + '[metrics]\nlisten = "127.0.0.1:4806"\n[health]\n',
-            "30:2: port 4806 is that of [metrics] already.",
+            "30:2: [metrics] uses port 4806 already.",
         ),
         (
             EXTERNAL + '[health]\nlisten = "here"\n',

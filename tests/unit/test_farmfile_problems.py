@@ -156,8 +156,8 @@ CASES = [
     ('80\n[[rule]]\nname = "dns"\nvip = "10.77.0.100"\nprotocol = "udp"\nport = 53',
      '"80-90"\n[[rule]]\nname = "dns"\nvip = "10.77.0.100"\nprotocol = "tcp"\nport = "any"',
      '26:8: rule "web" already names tcp ports 80-90 of 10.77.0.100. Remove one of the two, or change its port.'),
-    ("port = 80", 'port = 80\naffinity = "packet-id"', '22:12: "packet-id" is for UDP: it would tear TCP connections '
-     'apart, each of whose packets has another id. Use "client-ip-port", which places each connection on its own.'),
+    ("port = 80", 'port = 80\naffinity = "packet-id"', '22:12: "packet-id" is for UDP: it would send the packets of '
+     'one TCP connection to different nodes. Use "client-ip-port", which places each connection on its own.'),
     ('[[vip]]\naddress = "10.77.0.100"\n[[group]]\nname = "heavy"\nweights = { node1 = 50 }\n[[rule]]\nname = "web"\n'
      'vip = "10.77.0.100"\nprotocol = "tcp"',
      '[[vip]]\naddress = "10.77.0.100"\n[[vip]]\naddress = "fd77::1"\n[[rule]]\nname = "web"\nvip = "fd77::1"\n'
@@ -178,7 +178,9 @@ def test_one_mistake_gives_one_problem(old: str, new: str, expected: str) -> Non
 
 
 def test_a_host_that_is_no_member() -> None:
-    expected = 'this host is named "elsewhere", and no member is. Add name = "..." to [node]: one of node1, node2.'
+    expected = (
+        'this host is named "elsewhere", but no member has that name. Add name = "..." to [node]: one of node1, node2.'
+    )
 
     assert problems(GOOD, host="elsewhere") == [f"3:2: {expected}"]
 

@@ -44,7 +44,7 @@ def test_a_token_survives_being_copied_by_hand() -> None:
 
 @pytest.mark.parametrize("text", ["", "PIKH7", "1" * 40, "PIKH7-GYJ6U-4RN4Q-OPI4T-UOJRT-WYNYL-2TDBZ-LJV"])
 def test_half_a_token_is_refused(text: str) -> None:
-    with pytest.raises(BadRequest, match="not whole"):
+    with pytest.raises(BadRequest, match="incomplete or mistyped"):
         JoinToken.parse(text)
 
 
@@ -215,5 +215,5 @@ def test_a_certificate_is_renewed_for_another_address_another_authority_and_befo
 def test_an_address_that_means_a_whole_network_is_no_vip(vip: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(founding, "_interfaces", lambda: [ip_interface("10.77.0.11/24")])
     assert founding.address_beside(ip_address("10.77.0.100")) == ip_address("10.77.0.11")
-    with pytest.raises(Refused, match=r"means all of network 10\.77\.0\.0/24"):
+    with pytest.raises(Refused, match=r"broadcast address of 10\.77\.0\.0/24"):
         founding.address_beside(ip_address(vip))

@@ -421,7 +421,9 @@ class TestRequests:
     def test_a_request_that_nobody_carries_out_expires_with_an_event(self) -> None:
         play = Playbook().serving().request(Drain(N0))
         expired = [event for event in play.wait(11_000).events() if event.type is EventType.REQUEST_EXPIRED]
-        assert [event.text for event in expired] == ["given up, no view carried it out: drain node 0"]
+        assert [event.text for event in expired] == [
+            "request dropped, as the nodes did not agree on it in time: drain node 0"
+        ]
 
 
 class TestStall:

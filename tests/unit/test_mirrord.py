@@ -488,7 +488,7 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
         return peer.trouble
 
     told = asyncio.run(call_and_die())
-    assert "broke off" in told
+    assert "the caller closed the connection" in told
     assert "key" not in told
     peer.trouble = "the peer closed the connection"
     assert asyncio.run(call_and_die()) == "the peer closed the connection"

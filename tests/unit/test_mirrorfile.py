@@ -106,7 +106,7 @@ def test_people_are_told_whole_paths_of_several_directories() -> None:
         ([{"path": "/a"}, {"path": "/a"}], 1, "is the same as /a"),
         ([{"path": "/a"}, {"path": "/b"}, {"path": "/a/b/c"}], 2, "is below /a"),
         ([{"path": "/a/b"}, {"path": "/a"}], 1, "holds /a/b"),
-        ([{"path": "/a/data"}, {"path": "/b/data"}], 1, "name 'data' is that of /a/data"),
+        ([{"path": "/a/data"}, {"path": "/b/data"}], 1, "/a/data has the name 'data' already"),
         ([{"path": "/a"}, {"path": "/b b"}], 1, "has letters, digits"),
         ([{"path": "/a"}, {"path": "/b", "image_bytes": 1 << 30}], 1, "only the first"),
         ([{"path": "/a"}, {"path": "b"}], 1, "begin with /"),

@@ -76,7 +76,10 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
     ("changes", "way_out"),
     [
         ({"uptodate": False}, ""),
-        ({"half_synced": True}, "Only if that is lost for good, run `farmctl module prim db --accept inconsistent`"),
+        (
+            {"half_synced": True},
+            "Only if that server is lost for good, run `farmctl module prim db --accept inconsistent`",
+        ),
         ({"half_synced": True, "can_go_back": True}, "run `farmctl module prim db --accept stale`"),
         ({"half_synced": True, "why": "kept: promote --accept stale"}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),

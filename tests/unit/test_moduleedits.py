@@ -61,12 +61,12 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
     [
         (copy("secondary", "neither", in_sync=True), "one of them"),
         (copy("waiting", "neither"), "one of them"),
-        (copy("waiting", None) | {"generation": "0"}, "the one that ran it last"),
-        ({"role": "stopped", "in_sync": False}, "the one that ran it last"),
-        (copy("primary", None) | {"split": True}, "the one that ran it last"),
-        (copy("primary", None), "this one"),
-        (copy("waiting", "this"), "this one"),
-        (copy("waiting", "peer"), "the other one"),
+        (copy("waiting", None) | {"generation": "0"}, "the server that ran it last"),
+        ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
+        (copy("primary", None) | {"split": True}, "the server that ran it last"),
+        (copy("primary", None), "this server"),
+        (copy("waiting", "this"), "this server"),
+        (copy("waiting", "peer"), "the other server"),
     ],
 )
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
@@ -81,7 +81,7 @@ def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_ne
         without_farmd(DATABASE, copy("waiting", None))
 
 
-@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the one that ran it before")])
+@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the server that ran it before")])
 def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
     new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
     status = copy("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}

@@ -178,7 +178,7 @@ def test_a_mistake_in_its_file_is_named(wrong: str, said: str) -> None:
 def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
     assert '/m/db1/module.toml:0: "node7" is no node of this farm' in problems(PAIR.replace("node2", "node7"))
     said = problems(PAIR, PAIR.replace("/srv/db", "/srv"))
-    assert "port 7800 is that of the mirror of module db1. Write mirror_port = 7801," in said
+    assert "the mirror of module db1 uses port 7800 already. Write mirror_port = 7801," in said
     assert "/srv holds /srv/db of module db1" in said
 
 

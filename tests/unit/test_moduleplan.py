@@ -49,7 +49,7 @@ class Other:
         (39_000_000, 41 * GB, "node2 loses the 39.0 MB", ""),
         (56_000_000, 39_000_000, "node2 loses the 56.0 MB", ""),  # Both are new.
         (41 * GB, 39_000_000, "node2 loses the 41.0 GB", "node2 has more data there (41.0 GB) than this server"),
-        (None, GB, "It does not say how much: it does not answer", ""),
+        (None, GB, "farmd cannot find out how much: it does not answer", ""),
     ],
 )
 def test_an_order_on_the_wrong_server_is_noticed(

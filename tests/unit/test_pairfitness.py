@@ -76,7 +76,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
 
     assert look(CopyRole.PRIMARY) == ""
     (tmp_path / "data/link").symlink_to("../space")
-    assert look(CopyRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 does not get them"
+    assert look(CopyRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 gets no copy of that data"
     assert look(CopyRole.SECONDARY) == "module db could not start on this server: mariadb is not installed"
     assert look(CopyRole.SECONDARY)
     state.load = "loaded"

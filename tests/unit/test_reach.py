@@ -93,5 +93,5 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
         raise OSError(24, "Too many open files")
 
     monkeypatch.setattr("socket.socket", refuse)
-    with pytest.raises(KernelError, match="interface eth0: it cannot be heard: Too many open files"):
+    with pytest.raises(KernelError, match="interface eth0: farmd cannot listen for frames on it: Too many open files"):
         packetfilter.hear("eth0", 0, [])

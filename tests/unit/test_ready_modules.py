@@ -98,5 +98,5 @@ def test_a_second_site_takes_no_vip_from_the_first() -> None:
     modules: Any = [{"name": "nginx", "vips": ["192.0.2.100"]}]
     refuse_lost_vips(modules, "nginx", "192.0.2.100")
     refuse_lost_vips(modules, "shop", "192.0.2.101")
-    with pytest.raises(Refused, match=r"nobody would serve 192\.0\.2\.100 any more"):
+    with pytest.raises(Refused, match=r"no node would serve 192\.0\.2\.100 any more"):
         refuse_lost_vips(modules, "nginx", "192.0.2.101")

@@ -65,7 +65,7 @@ def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeyp
             await asyncio.sleep(0.05)
             keeper.look()
         (problem,) = (await keeper.show()).problems
-        assert "nothing came within" in problem["text"]
+        assert "no answer came within" in problem["text"]
         assert store.asked == 1
         store.back.set()
         while (await keeper.show()).problems:

@@ -91,7 +91,7 @@ def test_a_module_that_nobody_can_ask_is_timed_until_it_is_well_on_the_other_nod
 
 def test_answers_of_a_module_that_has_come_back_do_not_count(tmp_path: Path) -> None:
     timed = asyncio.run(Moving(*MOVE[:3], MOVE[0]).timed(tmp_path))
-    assert timed["trouble"] == "it has come back"
+    assert timed["trouble"] == "the module has come back to this node"
 
 
 def test_it_asks_with_a_check_of_the_vip_that_needs_an_answer() -> None:

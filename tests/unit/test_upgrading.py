@@ -69,7 +69,7 @@ def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_fo
         send(api.build(FakeFarmd(tmp_path), part.endpoints), "POST", "/v1/upgrade", {}, order)
     )
 
-    assert (status, json.loads(answer)["data"]["cause"]) == (409, "it has not come whole")
+    assert (status, json.loads(answer)["data"]["cause"]) == (409, "it arrived incomplete or damaged")
     assert coming.read_bytes() == b"theirs"
 
 

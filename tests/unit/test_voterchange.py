@@ -43,7 +43,7 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
     early, late = (shown(report({0}, late=(2,), for_s=for_s)) for for_s in (1, 6))
 
     assert [member["voter"] for member in early["members"]] == [True, False, False]
-    assert "voters    node1 (a change has not ended)" in _facts(early, "2026-12-24T12:00:00.000Z")
+    assert "voters    node1 (a change of the voters has not ended)" in _facts(early, "2026-12-24T12:00:00.000Z")
     assert unhealthy(early) == []
     assert unhealthy(late) == [
         "the voters of farm.toml are not in force: the farm still needs a majority of (node1), "

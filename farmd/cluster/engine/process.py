@@ -224,7 +224,7 @@ class Engine:
             self._stop.set()
             with suppress(Exception):
                 self._filter.renew(0)
-            text = f"the engine failed and ends, another one is started: {surprise!r}"
+            text = f"the engine failed and ends; a new engine is started: {surprise!r}"
             self._server.publish({"type": "engine.failed", "text": text, "data": {}})
 
     # What the core wants ----------------------------------------------------------------------------------------
@@ -290,7 +290,7 @@ class Engine:
             raise
         except Exception as surprise:
             self._fail(surprise)
-            raise FarmError("the membership engine", f"it failed: {surprise!r}", "Another one starts") from surprise
+            raise FarmError("the membership engine", f"it failed: {surprise!r}", "A new engine starts") from surprise
 
     def _do(self, what: str, arguments: dict[str, Any]) -> dict[str, Any]:
         now = boot_ns()

@@ -27,7 +27,11 @@ OPTION = "--heir"
 LOAD_S = 60.0
 """How long an heir may take to load. Its ancestor serves meanwhile, so there is no hurry on a busy machine."""
 _AGAIN_S = 0.05
-_FAILED = "the membership engine", "the new engine could not take over, so the old one serves on", "See its log"
+_FAILED = (
+    "the membership engine",
+    "the new engine could not take over, so the old engine serves on",
+    "See `journalctl -u farm-engine`",
+)
 
 
 async def hand_over(bequeath: Callable[[], Handover | None], path: str) -> Message:

@@ -228,7 +228,7 @@ class Asker:
                 state.tell(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
             elif wanted.has_waited and state.waits_outside(now_ns):  # People may have ordered the opposite there.
                 del self._wanted[key]
-                text = f"given up, as the others have served meanwhile: {what}"
+                text = f"request dropped, as the other nodes served without this node meanwhile: {what}"
                 state.tell(EventType.REQUEST_EXPIRED, text, request=what)
             elif is_late and not _is_led(state, now_ns):
                 # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
@@ -236,7 +236,11 @@ class Asker:
                 self._wanted[key] = replace(wanted, until_ns=now_ns + REQUEST_LIFE_NS, next_ns=next_ns, has_waited=True)
             elif now_ns >= wanted.until_ns:
                 del self._wanted[key]
-                state.tell(EventType.REQUEST_EXPIRED, f"given up, no view carried it out: {what}", request=what)
+                state.tell(
+                    EventType.REQUEST_EXPIRED,
+                    f"request dropped, as the nodes did not agree on it in time: {what}",
+                    request=what,
+                )
             elif now_ns >= wanted.next_ns:
                 self._wanted[key] = replace(
                     wanted,

@@ -30,7 +30,7 @@ _GREETING = struct.Struct("<8sBB6x16sQ")
 _MAGIC = b"FARMMIR1"
 GREETING_S = 5.0
 """Connecting, the greeting and the TLS handshake may each take this many seconds."""
-_BROKE_OFF = "it broke off. If that node runs, `farmctl mirror status` there says why"
+_BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
 _log = logging.getLogger(__name__)
 
 

@@ -226,7 +226,7 @@ class MirrorFileSystem:
     def await_acks(self, timeout_ms: int = 10_000) -> None:
         """Wait until the peer has applied everything, also modification times. Raises KernelError if it does not."""
         code = self._lib.mirror_await_acks(self._fs, timeout_ms)
-        self._check(code, "the peer", "It is gone or slow: look at the events and at its log.")
+        self._check(code, "the peer", "The peer is gone or slow: see `farmctl events` on both nodes.")
 
     def checkpoint(self) -> None:
         """Sync both disks. A CHECKPOINT event follows when both are done. Raises KernelError without a peer."""

@@ -102,7 +102,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
-        cause = f"{others[0].name} is beside it in the directory, and farmd cannot tell which has the right data"
+        cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
         raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
@@ -147,7 +147,7 @@ def _run(*words: str) -> None:
     done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
     if done.returncode:
         said = done.stderr.strip().partition("\n")[0]
-        raise KernelError("the image", f"{words[0]} failed ({said})", "Mend what it says; no file is lost")
+        raise KernelError("the image", f"{words[0]} failed ({said})", "Mend that; no file is lost")
 
 
 def _path_of(fd: int) -> str:

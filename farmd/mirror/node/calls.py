@@ -65,7 +65,7 @@ class AgentCalls:
         register = await agent.arbiter.read()
         is_newer = register.generation.epoch > agent.core.record.generation.epoch
         if is_replaced := is_newer and register.holder != agent.config.node:
-            agent.peer.drop("it has taken over, says the arbiter")
+            agent.peer.drop("the arbiter says that the peer has taken over")
         return is_replaced
 
     def _hear_question(self, question: Message) -> None:

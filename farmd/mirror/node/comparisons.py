@@ -64,7 +64,7 @@ class Comparisons:
         before = self.job
         running = self._resync.running or (before if before is not None and before.state == "running" else None)
         if running is not None:
-            raise KernelError(what.name.lower(), f"a {running.what} is running", "Wait for its end")
+            raise KernelError(what.name.lower(), f"a {running.what} is running", "Wait until it ends")
         job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
         if what is PassMode.DIFF:
             self._tasks.start(self._compare(job, self._diff()))

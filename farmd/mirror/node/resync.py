@@ -194,7 +194,9 @@ class Resync:
             raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
-            cause = f"the primary's disk cannot read {len(bad)} names (input/output error), the first is {first}"
+            cause = (
+                f"the primary's disk cannot read {len(bad)} files or folders (input/output error), the first is {first}"
+            )
             step = (
                 "Do not remove them: the other node may have the only good copy. To go on with that, `farmctl mirror "
                 "stop` on the primary, then `farmctl mirror promote` on the other node, which says what would be lost"

@@ -315,7 +315,7 @@ class SecondarySide:
             with sock:
                 await child.do("receive", sock.fileno(), **order)
         except FarmError as error:
-            self._drop_peer(f"the stream could not be taken: {error}")
+            self._drop_peer(f"this node could not receive the primary's changes: {error}")
 
     async def _end_replaced(self) -> None:
         """End the child of the replaced stream.

@@ -209,7 +209,7 @@ class CopySnapshot:
                 _clear_names(source, target)
                 share_tree(source, target, or_copy=True)
             except OSError as error:
-                cause = f"it cannot be taken back to its snapshot ({error})"
+                cause = f"it cannot be restored from its snapshot ({error})"
                 raise FarmError(each.path, cause, "Mend that, then promote again: the snapshot is kept") from error
             _make_equal(source, target, each.exclude)
         self._refuse_if_damaged()  # somebody may have changed it while it was read
@@ -217,7 +217,7 @@ class CopySnapshot:
     def _refuse_if_damaged(self) -> None:
         self._check()
         if self.record is None:
-            cause = f"this copy cannot be taken back: {self.lost or 'its snapshot is gone'}"
+            cause = f"this copy cannot be restored: {self.lost or 'its snapshot is gone'}"
             raise FarmError("promote", cause, "Start the other node, and let the resync end")
 
 
@@ -344,5 +344,5 @@ def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:
         counters = receiver.target(theirs.fileno(), theirs.fileno())
         sending.result()
     if counters.errors:
-        cause = f"{counters.errors} names could not be taken back"
+        cause = f"{counters.errors} files or folders could not be restored from the snapshot"
         raise FarmError(str(target), cause, SEE_LOG)

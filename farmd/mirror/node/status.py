@@ -105,7 +105,7 @@ def _snapshot(agent: Agent, phase: MirrorPhase) -> str:
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:
-        return f"; its last whole state ({kept.generation}) is kept: promote --accept stale takes it back"
+        return f"; its last whole state ({kept.generation}) is kept: promote --accept stale restores that state"
     if agent.snapshot.untouched_record is not None:
         return "; nothing has changed here yet, so this copy is still whole"
     only_one = "; until that ends there is only one whole copy" if phase is MirrorPhase.TARGET else ""

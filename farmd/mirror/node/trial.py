@@ -63,7 +63,7 @@ def main() -> None:
     fcntl.flock(lock, fcntl.LOCK_EX)  # Until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
     _throw_away(config)
-    result: dict[str, Any] = {"good": False, "seconds": 0.0, "said": "it was cut off"}
+    result: dict[str, Any] = {"good": False, "seconds": 0.0, "said": "the trial was interrupted"}
     if wanted.exists():
         wanted.rename(running)
         try:

@@ -72,7 +72,7 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
             claim_register(state, now_ns, ClaimReason.ALONE)
     elif state.phase is MirrorPhase.PRIMARY:
         state.persist(claim=None)
-        step_down(state, f"{state.peer_name} has taken over, says the arbiter")
+        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
     elif state.phase is MirrorPhase.CLAIMING and state.accepts(Accept.STALE):
         claim_by_force(state, now_ns, ClaimReason.START, answer.register)
     else:

@@ -30,7 +30,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
         )
     peer, theirs = state.peer_name, state.peer_hello
     if theirs is not None and theirs.generation == BLANK:
-        step = f"{peer} has no copy any more. If that was given up, or is lost for good"
+        step = f"{peer} has no copy any more. If that copy was given up, or is lost for good"
     else:
         step = f"Start {peer} instead; only if it is lost for good"
     return Refused(
@@ -70,7 +70,7 @@ def blank(state: MirrorState) -> Refused:
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
         return Refused(
             "promote",
-            "nobody has said yet whose files count: both copies are new",
+            "nobody has said yet which server has the right files: both copies are new",
             "Promote the server with the right files, which the other server then copies",
             Accept.FIRST.word,
         )
@@ -104,7 +104,7 @@ def handed_over(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"{state.peer_name} was told to take over, and has not answered yet",
-        f"Wait a moment; if it does not, stop {state.peer_name} first, or accept the loss",
+        f"Wait a moment; if no answer comes, stop {state.peer_name} first, or accept the loss",
         Accept.STALE.word,
     )
 

@@ -32,7 +32,9 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
 def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
     if state.resign_order is not None and state.resign_order is not order:
-        state.refuse(order, refusals.wrong_role("demote", "resigning already", "Wait until it has resigned."))
+        state.refuse(
+            order, refusals.wrong_role("demote", "resigning already", "Wait until this node is no longer primary.")
+        )
     elif state.phase is not MirrorPhase.PRIMARY:
         state.refuse(order, refusals.wrong_role("demote", str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:
@@ -148,9 +150,9 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
         state.send(message)
     state.set_gate(AckGate.CLOSED)
     if message is None and state.session is not None:
-        state.out.append(Disconnect(state.session, "this node has resigned before the resync was done"))
+        state.out.append(Disconnect(state.session, "this node stopped being primary before the resync was done"))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
-    state.publish(MirrorEventType.RESIGNED, "this node has resigned in the planned way")
+    state.publish(MirrorEventType.RESIGNED, "this node has stopped being primary in the planned way")
     if isinstance(order, Stop):
         _halt(state, order)
     elif isinstance(order, Demote) and order.handover and message is None:

@@ -89,7 +89,11 @@ class FrameSocket:
         """
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse it, each time again.
-            raise LogWrong("the activity log", "a directory has too many names for it", "Everything is compared")
+            raise LogWrong(
+                "the activity log",
+                "a directory has too many files for a resync from this log",
+                "Everything is compared",
+            )
         self._out += _HEAD.pack(op, len(head), len(data))
         self._out += head
         self._out += data

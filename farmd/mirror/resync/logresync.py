@@ -90,7 +90,11 @@ class LogResync:
             for step in AFTER_FAILURE:
                 actions[step]()
             if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
-                raise LogWrong("the activity log", "a tree is too deep for it", "Everything is compared") from error
+                raise LogWrong(
+                    "the activity log",
+                    "folders are nested too deeply for a resync from this log",
+                    "Everything is compared",
+                ) from error
             if isinstance(error, OSError) and error.errno == errno.EIO:  # A comparison names what cannot be read.
                 raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
@@ -143,7 +147,7 @@ class LogResync:
         if work.unknown_names:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
             if missing:
-                cause = f"{len(missing)} files have names that are not found"
+                cause = f"farmd cannot find the paths of {len(missing)} changed files"
                 raise LogWrong("the activity log", cause, "Everything is compared")
             work.kept = paths - work.paths
             work.paths |= paths

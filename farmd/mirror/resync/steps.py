@@ -110,7 +110,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             yield ResyncStep.THAW
             return
         yield ResyncStep.THAW
-    raise LogWrong("the activity log", "some files have names that are not found", "Everything is compared")
+    raise LogWrong("the activity log", "farmd cannot find the paths of some changed files", "Everything is compared")
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
