@@ -19,6 +19,7 @@ from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
 from farmd.cli.status import condition, require_started
+from farmd.model import forecast
 from farmd.model.nodes import Role
 from farmd.model.wishes import ReadyWishes
 
@@ -196,10 +197,7 @@ def _plan(session: Session, name: str, module: str, wanted: ReadyWishes, *, yes:
         say(plan["text"])
     remarks = list(plan["notes"])
     if wanted.other:
-        start_s = plan["starts_in_seconds"]
-        remarks += (
-            [f"a takeover takes about 0.7 s plus the start of the application, {start_s:.1f} s here"] if start_s else []
-        )
+        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0)))
     for remark in remarks:
         note(f"farmctl: {remark}")
     loses = plan.get("loses", "")

@@ -11,11 +11,10 @@ from farmd.base.errors import BadRequest, FarmError, error_of
 from farmd.console import storypage
 from farmd.console.texts import say
 from farmd.model.answers import CatalogueData, PlanData
+from farmd.model.forecast import GONE_MS, MOVED_MS
 
 _KINDS = {"farm": ("serves", "serves", "serves"), "mirror": ("serves", "ready", ""), "light": ("serves", "", "")}
 """Modes, with what three servers would do."""
-_GONE_MS, _MOVED_MS = 500, 150
-"""Measured: docs/figures.md."""
 _OPTION = re.compile(r"--(service|port|with|directory)( (UNIT|NODE|PATH|\d+/tcp))?")
 
 
@@ -68,5 +67,5 @@ def packed(form: Mapping[str, str]) -> dict[str, Any]:
 def forecast(plan: PlanData) -> list[dict[str, Any]]:
     """Where the time of a takeover would go; nothing if it is not known how long the application starts."""
     start_ms = round(1000 * plan.get("starts_in_seconds", 0))
-    parts = ((_GONE_MS, "add.gone"), (_MOVED_MS, "add.moved"), (start_ms, "add.starts"))
+    parts = ((GONE_MS, "add.gone"), (MOVED_MS, "add.moved"), (start_ms, "add.starts"))
     return storypage.budget([{"ms": ms, "what": say(key)} for ms, key in parts]) if start_ms else []

@@ -20,8 +20,10 @@ _SHOWN = (
     _BEGUN,
     _ACTIVE,
     *("LoadState", "ActiveState", "SubState", "MainPID", "Result", "ExecMainCode", "ExecMainStatus", "ControlGroup"),
-    *("Job", "InvocationID", "CPUUsageNSec", "User"),
+    *("Job", "InvocationID", "CPUUsageNSec", "User", "Type"),
 )
+_NOT_AWAITED = ("simple", "exec", "idle")
+"""A unit of such a type is active as soon as its program runs, however long that needs until it works."""
 _CALL_S = 30.0
 _TOO_OFTEN = "start-limit-hit"
 _RUNTIME = Path("/run/systemd/system")
@@ -103,6 +105,7 @@ async def show(unit: str) -> UnitState:
     """What a unit is doing. Raises KernelError if systemd cannot be asked."""
     text = await _systemctl("show", f"--property={','.join(_SHOWN)}", "--", unit)
     values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
+    start_us = max(0, _number(values.get(_ACTIVE)) - _number(values.get(_BEGUN)))
     return UnitState(
         load=values.get("LoadState", ""),
         active=values.get("ActiveState", "unknown"),
@@ -115,7 +118,7 @@ async def show(unit: str) -> UnitState:
         has_job=_number(values.get("Job")) > 0,
         invocation=values.get("InvocationID", ""),
         used_ns=_number(values.get("CPUUsageNSec")),
-        start_s=max(0, _number(values.get(_ACTIVE)) - _number(values.get(_BEGUN))) / 1e6,
+        start_s=0.0 if values.get("Type") in _NOT_AWAITED else start_us / 1e6,
         user=values.get("User", ""),
     )
 

@@ -248,7 +248,7 @@ class PlanData(TypedDict):
     text: str
     notes: list[str]
     starts_in_seconds: NotRequired[float]
-    """How long its application took to start the last time."""
+    """How long its application takes to start, without a recovery; 0 if that is not known."""
     loses: NotRequired[str]
     """Mode `mirror`: the other server has more data than this one, and would lose them. The order may be a mistake."""
 

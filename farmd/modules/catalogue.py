@@ -63,6 +63,10 @@ class ReadyModule:
     """What lets clients of other servers in, if the application's own default does not, nor `settings`."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """What stands in the unit's [Service] section instead of what is there."""
+    settings_note: str = ""
+    """What a person must know about `settings` before the module is added."""
+    start_s: float = 0.0
+    """How long a start takes with `settings`, if they replace the unit's own way to start."""
     trial: str = ""
     """Mode `mirror`: a script that starts the application on a clone of its data, and asks it something."""
     checkpoint: str = ""
@@ -76,7 +80,7 @@ class ModulePlan:
     text: str
     notes: tuple[str, ...]
     start_s: float = 0.0
-    """How long the unit took to start the last time; 0 if that is not known."""
+    """How long the application takes to start, without a recovery; 0 if that is not known."""
     directories: tuple[str, ...] = ()
     """Mode `mirror`: what is replicated."""
     mirror_port: int = MIRROR_PORT
@@ -166,7 +170,10 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
-    return ModulePlan(text, tuple(notes), state.start_s, tuple(directories), port)
+    settings = _settings(entry, unit)
+    notes += [entry.settings_note] if settings and entry.settings_note else []
+    start_s = entry.start_s if "ExecStart" in settings else state.start_s
+    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port)
 
 
 def _ports(
@@ -341,6 +348,8 @@ def _read(path: Path) -> ReadyModule:
         speaks=data.get("speaks", ""),
         opened_by=data.get("opened_by", ""),
         settings=data.get("settings", {}),
+        settings_note=data.get("settings_note", ""),
+        start_s=data.get("start_s", 0.0),
         trial=data.get("trial", ""),
         checkpoint=data.get("checkpoint", ""),
     )

@@ -9,12 +9,14 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from farmd.base.errors import BadRequest, Refused
+from farmd.cli import modulefiles
 from farmd.cli.modulefiles import refuse_lost_vips
+from farmd.cli.session import Session
 from farmd.config.modulefile import parse_module
 from farmd.host import datafolders, systemd
 from farmd.model.wishes import ReadyWishes
@@ -100,3 +102,43 @@ def test_a_second_site_takes_no_vip_from_the_first() -> None:
     refuse_lost_vips(modules, "shop", "192.0.2.101")
     with pytest.raises(Refused, match=r"no node would serve 192\.0\.2\.100 any more"):
         refuse_lost_vips(modules, "nginx", "192.0.2.101")
+
+
+def systemd_says(monkeypatch: pytest.MonkeyPatch, **values: object) -> None:
+    """Of any unit; `systemctl show` gives only what it is asked for."""
+
+    async def systemctl(_: str, asked: str, *__: str) -> str:
+        known = {"LoadState": "loaded", "ActiveState": "active"} | values
+        return "".join(f"{name}={known[name]}\n" for name in asked.partition("=")[2].split(",") if name in known)
+
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+
+
+@pytest.mark.parametrize(
+    ("name", "unit", "kind", "wait"),
+    [
+        ("mariadb", "mariadb", "notify", "about 3.1 s, of which its start takes 2.4 s."),
+        ("postgresql", "postgresql@15-main", "forking", "about 0.9 s, of which its start takes 0.3 s."),
+        ("postgresql", "postgresql-16", "notify", "about 3.1 s, of which its start takes 2.4 s."),
+        ("mirror", "shop", "simple", "about 0.7 s and then for its start, whose length farmd does not know."),
+    ],
+)
+def test_add_says_how_long_clients_will_wait_and_what_it_sets(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str, unit: str, kind: str, wait: str
+) -> None:
+    """farmd replaces Debian's start of PostgreSQL, and only that."""
+    times = {"InactiveExitTimestampMonotonic": 1_000_000, "ActiveEnterTimestampMonotonic": 3_420_000}
+    systemd_says(monkeypatch, Type=kind, **times)
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
+    wanted = ReadyWishes("192.0.2.100", unit, ("9/udp",), "node2", ("/srv/data",))
+    plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
+    client = MagicMock()
+    client.plan_module().data = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
+    monkeypatch.setattr(Session, "client", lambda _: client)
+
+    modulefiles._plan(Session(Path()), name, name, wanted, yes=True)
+
+    said = " ".join(capsys.readouterr().err.split())
+    assert f"clients wait {wait} Its recovery from the crash comes on top" in said
+    for setting in ("checkpoint_timeout=1min", "recovery_init_sync_method=syncfs"):
+        assert (setting in plan.text, setting.replace("=", " = ") in said) == ("@" in unit, "@" in unit)
