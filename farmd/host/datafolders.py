@@ -33,7 +33,7 @@ from farmd.base.phrases import in_bytes
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount
 
-_CONTAINERS = ("/var/lib/containers", "/var/lib/docker")
+_CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/agent")
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
 """Files below these folders are made anew, or are the same on each server."""
 _NETWORK = ("ceph", "cifs", "fuse.glusterfs", "gfs2", "nfs", "nfs4", "ocfs2", "smb3")

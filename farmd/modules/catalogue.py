@@ -162,7 +162,8 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     if is_mirror:
         given = wanted.directories
         data = await (datafolders.ask("linked", *given) if given else _data(entry, unit, state))
-        directories = [*data, *_places(entry.also, unit)]
+        also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
+        directories = [*data, *also]
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(MIRROR_PORT) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
@@ -199,9 +200,11 @@ def _ports(
 
 async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
     """The first is where its main process works: databases go to their data. Raises BadRequest if it does not run."""
-    if not state.main_pid:
+    if not (state.main_pid or state.runs):
         raise BadRequest(unit, "it does not run, so its data cannot be found", f"Start it: systemctl start {unit}")
-    found: list[str] = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
+    found: list[str] = []
+    if state.main_pid:  # A unit has none if a script starts its application and ends, as Oracle's does.
+        found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
     if not found:
         raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
     return found

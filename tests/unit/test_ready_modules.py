@@ -4,9 +4,13 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
+from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
+from subprocess import PIPE
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
@@ -142,3 +146,79 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said
     for setting in ("checkpoint_timeout=1min", "recovery_init_sync_method=syncfs"):
         assert (setting in plan.text, setting.replace("=", " = ") in said) == ("@" in unit, "@" in unit)
+
+
+STAND_IN = "import sys; files = [open(name, 'w') for name in sys.stdin.readline().split()]; print(flush=True); input()"
+K3S, ORACLE = "/var/lib/rancher/k3s", "/opt/oracle"
+
+
+@pytest.fixture
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A folder that is `/` for the catalogue, and for the search for data."""
+
+    def below(paths: Sequence[str]) -> tuple[str, ...]:
+        return tuple(f"{tmp_path}{path}" for path in paths)
+
+    async def ask(verb: str, *words: str) -> list[str]:
+        return datafolders.find(int(words[0]), words[1:]) if verb == "find" else datafolders.linked(words)
+
+    entries = [replace(one, usual=below(one.usual), also=below(one.also)) for one in catalogue.entries()]
+    monkeypatch.setattr(catalogue, "entries", lambda: entries)
+    monkeypatch.setattr(datafolders, "_NO_DATA", below(datafolders._NO_DATA))
+    monkeypatch.setattr(datafolders, "_processes", lambda pid: [str(pid)])
+    monkeypatch.setattr(datafolders, "ask", ask)
+    return tmp_path
+
+
+def directories_of(root: Path, name: str, service: str = "", *given: str) -> list[str]:
+    """What the module replicates that `module add` would write."""
+    wanted = ReadyWishes("192.0.2.100", service, ("9/udp",), "node2", tuple(f"{root}{one}" for one in given))
+    pair = parse_module(asyncio.run(catalogue.plan(name, wanted, "node1", {})).text, Path("module.toml")).pair
+    assert pair is not None
+    return [str(one).removeprefix(str(root)) for one in pair.directories]
+
+
+@pytest.mark.parametrize(
+    ("name", "written", "expected"),
+    [
+        ("sqlserver", ["/var/opt/mssql/data/master.mdf", "/ssd/logs/shop.ldf"], ["/var/opt/mssql", "/ssd/logs"]),
+        (
+            "k3s",
+            [f"{K3S}/server/db/state.db", f"{K3S}/agent/containerd/io.containerd.metadata.v1.bolt/meta.db"],
+            [f"{K3S}/server", "/etc/rancher", f"{K3S}/storage"],
+        ),
+    ],
+)
+def test_the_data_of_an_untried_application_are_found_where_its_makers_put_them(
+    root: Path, monkeypatch: pytest.MonkeyPatch, name: str, written: list[str], expected: list[str]
+) -> None:
+    """A process stands in for it: it works in the first folder, which was moved to another disk, and writes files."""
+    home = root / expected[0][1:]
+    home.parent.mkdir(parents=True)
+    (root / "large").mkdir()
+    home.symlink_to(root / "large")
+    for folder in (*expected, *(str(Path(file).parent) for file in written)):
+        (root / folder[1:]).mkdir(parents=True, exist_ok=True)
+    with subprocess.Popen([sys.executable, "-c", STAND_IN], cwd=home, stdin=PIPE, stdout=PIPE, text=True) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        print(*(f"{root}{file}" for file in written), file=process.stdin, flush=True)
+        process.stdout.readline()
+        systemd_says(monkeypatch, MainPID=process.pid)
+        assert directories_of(root, name) == expected
+        process.kill()
+
+
+def test_the_data_of_oracle_have_to_be_named_and_its_settings_come_along(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its unit runs a script that starts the database and ends, so the unit has no main process."""
+    systemd_says(monkeypatch, MainPID=0)
+    for folder in ("oradata", "dbs", "admin"):
+        (root / ORACLE[1:] / folder).mkdir(parents=True)
+    with pytest.raises(BadRequest, match="does not say where its data are") as caught:
+        directories_of(root, "oracle", "oracle-xe-21c")
+    assert caught.value.next_step == "Add --directory PATH"
+    found = directories_of(root, "oracle", "oracle-xe-21c", f"{ORACLE}/oradata")
+    assert found == [f"{ORACLE}/oradata", f"{ORACLE}/dbs", f"{ORACLE}/admin"]
+    assert directories_of(root, "oracle", "oracle-xe-21c", ORACLE) == [ORACLE]
