@@ -57,6 +57,16 @@ web   10.77.0.100  80/tcp  client-ip  default"""
     )
 
 
+def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there() -> None:
+    status, at = farm_status(), "2026-08-01T12:00:00.000Z"
+    module = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "since": at, "serving": True}
+    status["modules"] = [cast(ModuleData, module | {"wanted": True, "trouble": "", "waits_for": "", "checks": []})]
+    status["drills"] = [
+        {"module": name, "at": at, "good": True, "text": f"{name} went to node2 and back"} for name in ("db", "removed")
+    ]
+    assert shown(status).endswith("default\n\ndb went to node2 and back, 3m12s ago")
+
+
 def test_a_farm_in_trouble_says_so_first() -> None:
     status = farm_status()
     status["rules"] = []

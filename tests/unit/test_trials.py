@@ -6,7 +6,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from datetime import datetime
+import selectors
+from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
@@ -43,8 +44,8 @@ def keeper_of(config: ModuleConfig) -> Any:
 class TrialStage(PlainProcesses):
     """One node of a module; its launcher stands for the process of a trial, which a crash may end."""
 
-    def __init__(self, folder: Path, service: str = "postgresql@15-main") -> None:
-        config = parse_module(MODULE.format(service=service), folder / "db/module.toml")
+    def __init__(self, folder: Path, service: str = "postgresql@15-main", more: str = "") -> None:
+        config = parse_module(MODULE.format(service=service) + more, folder / "db/module.toml")
         super().__init__()
         self.keeper = keeper_of(config)
         self.folder, self.ended = folder, dict(ENDED)
@@ -64,6 +65,23 @@ class TrialStage(PlainProcesses):
 
     async def last_words(self, _: LastingProcess) -> str | None:
         return "it was killed"
+
+
+class HurriedLoop(asyncio.SelectorEventLoop):
+    """Its clock begins at 0, and jumps where another loop would wait."""
+
+    def __init__(self) -> None:
+        self._now_s = 0.0
+        selector: Any = selectors.DefaultSelector()
+        selector.select = self._jump
+        super().__init__(selector)
+
+    def _jump(self, seconds: float | None) -> list[object]:
+        self._now_s += seconds or 0.0
+        return []
+
+    def time(self) -> float:
+        return self._now_s
 
 
 def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
@@ -107,6 +125,32 @@ def test_a_module_says_at_what_time(tmp_path: Path) -> None:
         parse_module(text + 'trial_at = "3 o\'clock"\n', tmp_path / "db/module.toml")
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 0)) == 1800
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 30)) == 86400
+
+
+@pytest.mark.parametrize(
+    ("service", "at", "state", "told"),
+    [
+        ("postgresql@15-main", "03:30", ModuleState.SECOND, ["module.trial_passed"] * 2),
+        ("something", "03:30", ModuleState.SECOND, ["module.trial_failed"] * 2),
+        ("postgresql@15-main", "03:30", ModuleState.PRIM, []),
+        ("postgresql@15-main", "02:30", ModuleState.SECOND, ["module.trial_passed"]),
+        ("postgresql@15-main", "", ModuleState.SECOND, []),
+    ],
+)
+def test_the_standby_is_tried_once_each_night(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str, at: str, state: ModuleState, told: list[str]
+) -> None:
+    """From 03:00 until 04:00 of the next day."""
+    stage = TrialStage(tmp_path, service, f'trial_at = "{at}"\n' if at else "")
+    stage.keeper.standing = state, Readiness.READY
+
+    def now() -> datetime:
+        return datetime(2026, 8, 1, 3, 0) + timedelta(seconds=asyncio.get_running_loop().time())
+
+    monkeypatch.setattr("farmd.daemon.standbytrial.datetime", SimpleNamespace(now=now))
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner, pytest.raises(TimeoutError):
+        runner.run(asyncio.wait_for(stage.trial.run(), 25 * 3600))
+    assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == told
 
 
 def test_each_round_of_a_clone_copies_what_has_changed(tmp_path: Path) -> None:
