@@ -84,7 +84,13 @@ class Registers(Part):
         """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
         step = "Start the servers that are off, and see that all reach each other on TCP port 4808"
         found = [text for text in self._trouble.values() if text]
-        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step) for text in found])
+        problems = [ProblemData(severity="warning", text=text, next_step=step) for text in found]
+        with suppress(OSError, ValueError):
+            if await asyncio.to_thread(self._disk.forgot):
+                text = "this server is new, and its vote does not count for mirrors yet: it first gets their registers"
+                step = f"Leave the other servers on until this is gone; it takes some {_NEW_DISK_S:g} s"
+                problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        return PartStatus(problems=problems)
 
     async def before_roll(self, old: str | None, new: str) -> bool:
         """Prepare for writing the roll `new` over `old`. False: not yet, because the registers could not be copied."""

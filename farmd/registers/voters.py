@@ -48,7 +48,7 @@ class VoterConnections:
                 while not caller.done:
                     await self._round(caller)
         except TimeoutError:
-            why = "; ".join(f"{line.address}: {line.trouble or 'answers'}" for line in self._lines)
+            why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
             step = "Start the servers that are off, and see that these TCP ports are open between all servers"
             if len(self._lines) > 1:  # Else it is the witness of a mirror without a farm.
                 step += ". If most are lost for good, have this one go on: `farmctl ready NODE --alone`"
@@ -99,6 +99,8 @@ class _VoterConnection:
         self.voter, self.address = voter, f"{place[0]}:{place[1]}"
         self.trouble = ""
         """Why the last question has no answer."""
+        self.standing = "answers"
+        """What people read of it if the last question has an answer."""
         self._place, self._tls, self._server_name = place, tls, server_name
         self._free = asyncio.Lock()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
@@ -112,6 +114,7 @@ class _VoterConnection:
                 try:
                     answer = read_answer(ask, await self._talk(ask_data(ask)))
                     self.trouble = ""
+                    self.standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
                     return self.voter, answer
                 except (OSError, ValueError, LookupError, TypeError) as error:
                     await self.close()

@@ -145,6 +145,22 @@ def test_registers_go_along_with_the_voters_and_onto_a_new_disk(folder: Path, mo
     asyncio.run(life())
 
 
+def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
+    """Else people read that two of three voters answer, and that these are no majority."""
+
+    async def life() -> None:
+        _disk(folder, NodeId(1)).forget(frozenset({ALL}))
+        async with _asking(folder, NodeId(1), NodeId(2)) as (voters, _):
+            with pytest.raises(PeerError, match=r"answers, but is new and does not count yet; \S+: answers;"):
+                await voters.carry_out(Change(NAME, None, b"", random_bits))
+        part = _daemon_part(folder, {})
+        assert ["does not count for mirrors yet" in one["text"] for one in (await part.show()).problems] == [True]
+        _disk(folder, NodeId(1)).forget(frozenset())
+        assert (await part.show()).problems == []
+
+    asyncio.run(life())
+
+
 def test_if_most_disks_are_new_the_register_is_blank_and_not_old(folder: Path) -> None:
     async def life() -> None:
         async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
