@@ -73,6 +73,8 @@ class CopySeen:
     is_full: bool = False
     """Its disk has no room left."""
     peer_is_full: bool = False
+    is_split: bool = False
+    """Each copy has writes that the other lacks: no primary brings this one up to date."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,7 +323,7 @@ class TakeoverMachine:
         if copy.role is CopyRole.AWAY:
             self._wait(copy.obstacle or Obstacle("its mirror does not run"))
             return []
-        if copy.role is CopyRole.TARGET or (copy.connected and copy.peer_serves):
+        if copy.role is CopyRole.TARGET or (copy.connected and copy.peer_serves and not copy.is_split):
             self._nobody_since_s = self._refusal = None
             self._had_everything = copy.role is CopyRole.SECONDARY
             self.state, self.why = PairState.SECOND, "" if seen.in_view else "this node is not in the farm yet"

@@ -62,6 +62,15 @@ class Node:
         return self.look(copy, **changes)
 
 
+def test_a_copy_in_a_split_brain_is_no_standby() -> None:
+    """Else people read that the primary brings it up to date, and wait for that for ever."""
+    choose = Obstacle("split brain", "Give one up")
+    node = Node()
+    for _ in range(2):
+        assert node.after(60, replace(IDLE, connected=True, peer_serves=True, is_split=True, obstacle=choose)) == []
+        assert (node.does(), node.machine.obstacle) == (PairState.WAIT, choose)
+
+
 def test_a_lost_primary_is_replaced_at_once() -> None:
     node = Node()
     assert node.look() == []
