@@ -19,7 +19,21 @@ from pathlib import Path
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
+from tests.servers.database import PAIR, add_module, must
 
+_COUNTER = """\
+import contextlib, os, socket, sys
+file = os.open("number", os.O_RDWR | os.O_CREAT | os.O_SYNC)
+number = found = int(os.read(file, 16) or b"0", 16)
+server = socket.create_server(("", int(sys.argv[1])))
+while True:
+    with server.accept()[0] as client:
+        number += 1
+        os.pwrite(file, b"%16x" % number, 0)
+        with contextlib.suppress(OSError):
+            client.sendall(b"%x %x\\n" % (number, found))
+"""
+_UNIT = "[Service]\nWorkingDirectory=/srv/{name}\nExecStart=python3 /opt/counter.py {port}\n"
 # `read` leaves out a line that its server did not end.
 _NOTE = 'while :; do {ask} | while read -r line; do echo "$EPOCHREALTIME $line"; done; sleep .05; done'
 
@@ -79,3 +93,19 @@ def go_on(lab: Lab, told: list[Told]) -> None:
     """Until each has told ten more numbers."""
     goals = {one: len(one.lines()) + 10 for one in told}
     Farm(lab).wait("all go on", lambda: all(len(one.lines()) >= goal for one, goal in goals.items()), seconds=120)
+
+
+def add_counter(lab: Lab, name: str, port: int) -> None:
+    """A module of mode `mirror` whose application tells each client the next number."""
+    for node in PAIR:
+        lab.server(node).path("/opt/counter.py").write_text(_COUNTER)
+        lab.server(node).path(f"/etc/systemd/system/{name}.service").write_text(_UNIT.format(name=name, port=port))
+        must(lab, node, "sh", "-c", "systemctl daemon-reload && sync -f /opt")
+    must(lab, "node1", "mkdir", f"/srv/{name}")
+    must(lab, "node1", "systemctl", "start", name)
+    add_module(lab, "mirror", name, f"--service {name} --port {port}/tcp")
+
+
+def ask_counter(address: str, port: int) -> str:
+    """The command of bash that asks it."""
+    return f"timeout 1 bash -c 'cat < /dev/tcp/{address}/{port}'"

@@ -6,11 +6,12 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -27,6 +28,7 @@ from tests.servers import committing
 NODES = ["node1", "node2", "node3"]
 PAIR = NODES[:2]
 PACKAGES = ("postgresql",)
+ETCD = f"etcd://{GATEWAY}:2379"
 _FARM_TOML = "/etc/farmd/farm.toml"
 SERVES = ("PRIM (Ready)", "ALONE (Ready)")
 LISTEN = """\
@@ -95,9 +97,22 @@ class Commits:
         return [(one, other) for one, other in pairwise(self.seen()) if other.server < one.server]
 
 
-def form_farm(lab: Lab, package: Path, *, delivery: str = "") -> None:
-    """Install farmd on all servers, and join them as a person does. `delivery`: "" is what `init` chooses."""
-    nodes = [host.name for host in lab.plan.members]
+@contextlib.contextmanager
+def etcd_runs(lab: Lab, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """The store `ETCD`, on the lab's gateway."""
+    url = ETCD.replace("etcd:", "http:")
+    command = ["etcd", f"--data-dir={folder}", "--log-level=error"]
+    command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    with subprocess.Popen(netns.enter(lab.plan.switch, command)) as etcd:
+        try:
+            yield etcd
+        finally:
+            etcd.terminate()
+
+
+def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[str] = ()) -> None:
+    """Install farmd on `nodes` or on all, and join them as a person does. `delivery`: "" is what `init` chooses."""
+    nodes = nodes or [host.name for host in lab.plan.members]
     for node in nodes:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
         lab.server(node).install(package)
@@ -234,16 +249,20 @@ def _client(lab: Lab, script: str, out: IO[bytes] | int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def asking_on(lab: Lab, address: str, text: str) -> Iterator[Callable[[], int]]:
-    """One connection that asks again and again, with asynchronous commits. Yields what counts its answers."""
+def asking_on(lab: Lab, address: str, text: str) -> Iterator[Callable[[], float]]:
+    """One connection that asks for the value `text` again and again, with asynchronous commits.
+
+    Yields what says when the server made the last answer that has come: seconds since 1970, 0 before the first.
+    """
+    text = f"SELECT extract(epoch FROM clock_timestamp()), {text}"
     script = f"psql -h {address} -U postgres -Atq <<< 'SET synchronous_commit = off; {text} \\watch 0.02'"
     with tempfile.NamedTemporaryFile() as out, _client(lab, script, out):
 
-        def count() -> int:
-            return len(Path(out.name).read_text().split())
+        def newest() -> float:
+            return max(map(float, re.findall(r"(?m)^([\d.]+)\|", Path(out.name).read_text())), default=0.0)
 
-        Farm(lab).wait(f"{address} answers", lambda: count() > 3)
-        yield count
+        Farm(lab).wait(f"{address} answers", lambda: newest() > 0)
+        yield newest
 
 
 @contextlib.contextmanager

@@ -3,68 +3,35 @@
 
 from __future__ import annotations
 
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
-from farmd.lab.plan import GATEWAY, VIP
+from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
-from tests.servers.counting import asking
-from tests.servers.database import PAIR, add_module, form_farm, get_power, lose_power, must, wait_listed
+from tests.servers.counting import add_counter, ask_counter, asking
+from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, get_power, lose_power, must, wait_listed
 
 pytestmark = pytest.mark.lab
 
 PORTS = {"one": 8081, "two": 8082}
 HOME = dict(zip(PORTS, PAIR, strict=True))
-ASKS = {name: f"timeout 1 bash -c 'cat < /dev/tcp/{VIP}/{port}'" for name, port in PORTS.items()}
-STORE = f"{GATEWAY}:2379"
-COUNTER = """\
-import contextlib, os, socket, sys
-file = os.open("number", os.O_RDWR | os.O_CREAT | os.O_SYNC)
-number = found = int(os.read(file, 16) or b"0", 16)
-server = socket.create_server(("", int(sys.argv[1])))
-while True:
-    with server.accept()[0] as client:
-        number += 1
-        os.pwrite(file, b"%16x" % number, 0)
-        with contextlib.suppress(OSError):
-            client.sendall(b"%x %x\\n" % (number, found))
-"""
-UNIT = "[Service]\nWorkingDirectory=/srv/{name}\nExecStart=python3 /opt/counter.py {port}\n"
+ASKS = {name: ask_counter(str(VIP), port) for name, port in PORTS.items()}
 
 
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     lab = module_servers(len(PAIR), clients=1)
-    command = ["etcd", f"--data-dir={tmp_path_factory.mktemp('etcd')}", "--log-level=error"]
-    command += [f"--listen-client-urls=http://{STORE}", f"--advertise-client-urls=http://{STORE}"]
-    with subprocess.Popen(netns.enter(lab.plan.switch, command)) as etcd:
-        try:
-            form_farm(lab, package)
-            must(lab, "node1", "farmctl", "third-vote", f"etcd://{STORE}")
-            for name in PORTS:
-                add_counter(lab, name)
-            yield lab
-        finally:
-            etcd.terminate()
-
-
-def add_counter(lab: Lab, name: str) -> None:
-    for node in PAIR:
-        lab.server(node).path("/opt/counter.py").write_text(COUNTER)
-        lab.server(node).path(f"/etc/systemd/system/{name}.service").write_text(
-            UNIT.format(name=name, port=PORTS[name])
-        )
-        must(lab, node, "systemctl", "daemon-reload")
-    must(lab, "node1", "mkdir", f"/srv/{name}")
-    must(lab, "node1", "systemctl", "start", name)
-    add_module(lab, "mirror", name, f"--service {name} --port {PORTS[name]}/tcp")
+    with etcd_runs(lab, tmp_path_factory.mktemp("etcd")):
+        form_farm(lab, package)
+        must(lab, "node1", "farmctl", "third-vote", ETCD)
+        for name, port in PORTS.items():
+            add_counter(lab, name, port)
+        yield lab
 
 
 @pytest.fixture
