@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A database on two servers fails over again and again, and every acknowledged commit is looked up afterwards.
 
-    python -m tests.servers.campaign                             30 turns of all kinds, about ten minutes
+    python -m tests.servers.campaign                             the short form: 30 failovers
     python -m tests.servers.campaign --failovers 1000 --jobs 3   the long form, on three clusters at once
+    python -m tests.servers.campaign --turns 30                  harms of all kinds, about ten minutes
     python -m tests.servers.campaign --kind power --steps        what happens when, from the cut to the next commit
 
 Needs the package that `make deb` builds. Each turn: four clients commit and write down, outside of the servers, what
@@ -33,6 +34,7 @@ from farmd.lab.farm import Farm, event_ns
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP, LabPlan
 from tests.lab.conftest import lab_name
+from tests.promises import never
 from tests.servers import database
 from tests.servers.conftest import newest_package
 from tests.servers.database import get_power, in_order, lose_power, must, other
@@ -40,6 +42,8 @@ from tests.servers.database import get_power, in_order, lose_power, must, other
 _FILLED = "/var/lib/filled"
 _DAEMONS = ("farmd", "farm-engine", "farm-mirror@db")
 _DATABASE = "postgresql@15-main"
+_SHORT = 30
+"""So many turns if nobody says how many."""
 _ROUND = 10
 """After so many turns every commit is looked up."""
 
@@ -69,14 +73,20 @@ def _power(lab: Lab, node: str) -> None:
 
 def _waiting(lab: Lab, node: str) -> None:
     """The primary loses its power while a client waits for a long answer: it is told that none will come."""
-    query = ["psql", "-h", str(VIP), "-U", "postgres", "-c", "SELECT pg_sleep(900)"]
-    with subprocess.Popen(netns.enter(lab.plan.host("client1").namespace, query), stderr=subprocess.PIPE) as client:
-        time.sleep(8)  # In delivery `directed` the other node has to hear of it.
-        lose_power(lab, node)
+    query = ["env", "LC_ALL=C", "psql", "-h", str(VIP), "-U", "postgres", "-c", "SELECT pg_sleep(900)"]
+    sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    inside = netns.enter(lab.plan.host("client1").namespace, query)
+    with subprocess.Popen(inside, stderr=subprocess.PIPE, text=True) as client:
         try:
-            client.wait(60)
+            Farm(lab).wait("the database has the question", lambda: database.sql(lab, sleepers) == "1\n")
+            time.sleep(8)  # In delivery `directed` the other node has to hear of it.
+            assert client.poll() is None, f"psql ended before the power cut: {client.communicate()[1]}"
+            lose_power(lab, node)
+            Farm(lab).wait("the waiting client is told", lambda: client.poll() is not None, seconds=60)
         finally:
             client.kill()
+        said = client.communicate()[1]
+    assert "connection to server was lost" in said, f"psql ended with status {client.returncode}: {said}"
     get_power(lab, node)
 
 
@@ -162,6 +172,8 @@ def _full(lab: Lab, node: str) -> None:
     """The secondary's disk is full for ten seconds."""
     _fill(lab, other(node))
     time.sleep(10)
+    free = must(lab, other(node), "df", "--output=avail", _FILLED).split()[-1]
+    assert free == "0", f"the disk of {other(node)} did not stay full: {free} KiB are free"
     must(lab, other(node), "rm", _FILLED)
 
 
@@ -174,7 +186,8 @@ def _full_here(lab: Lab, node: str) -> None:
 
 def _fill(lab: Lab, node: str) -> None:
     take = f"fallocate -l $(df --output=avail -B1 /var/lib | tail -n 1) {_FILLED}; cat /dev/zero >> {_FILLED}"
-    lab.server(node).run(["sh", "-c", take])
+    said = lab.server(node).run(["sh", "-c", take]).stderr
+    assert "cat: write error: No space left" in said, f"the disk of {node} did not fill: {said}"
 
 
 def _frozen(lab: Lab, node: str) -> None:
@@ -188,16 +201,19 @@ def _frozen_reads(lab: Lab, node: str) -> None:
     """The same, while clients ask what needs no disk: at the VIP, and at the server's own address."""
     time.sleep(2)  # A database that has just started is fenced at the VIP only.
     own = str(lab.plan.host(node).addresses[0].ip)
-    asks = [(str(VIP), "SELECT 1"), (str(VIP), "SELECT txid_current()"), (own, "SELECT 1")]
+    asks = [(str(VIP), "1"), (str(VIP), "txid_current()"), (own, "1")]
     with contextlib.ExitStack() as clients:
         answered = [clients.enter_context(database.asking_on(lab, address, text)) for address, text in asks]
         must(lab, node, "systemctl", "kill", "--signal=STOP", *_DAEMONS)
         database.wait_state(lab, other(node), "ALONE (Ready)")
-        before = [count() for count in answered]
         time.sleep(2)
-        after = [count() for count in answered]
+        last = [newest() for newest in answered]
     must(lab, node, "systemctl", "kill", "--signal=CONT", *_DAEMONS)
-    assert after == before, f"the old database answered beside the new one: {asks}, {before}, {after}"
+    # All servers of a lab have one clock.
+    there = str(lab.plan.host(other(node)).addresses[0].ip)
+    started = float(database.sql(lab, "SELECT extract(epoch FROM pg_postmaster_start_time())", there))
+    late = {ask: f"{at - started:.3f} s" for ask, at in zip(asks, last, strict=True) if at >= started}
+    never(late, "the old database answered so long after the new one had started")
 
 
 def _engine_alone(lab: Lab, node: str) -> None:
@@ -218,14 +234,17 @@ def _hung(lab: Lab, node: str) -> None:
 
 def _mirror(lab: Lab, node: str) -> None:
     """The mirror's agent on the primary is killed."""
-    must(lab, node, "systemctl", "kill", "--kill-whom=main", "--signal=KILL", "farm-mirror@db")
-    # Until then it still says that it serves, though the other node may get the database.
-    Farm(lab).wait("farmd sees that", lambda: database.state(lab, node) != "PRIM (Ready)", seconds=60)
+    _signal_agent(lab, node, "KILL")
 
 
 def _agent(lab: Lab, node: str) -> None:
     """The mirror's agent on the primary hangs, and its database does not: clients commit until farmd ends both."""
-    must(lab, node, "systemctl", "kill", "--kill-whom=main", "--signal=STOP", "farm-mirror@db")
+    _signal_agent(lab, node, "STOP")
+
+
+def _signal_agent(lab: Lab, node: str, signal: str) -> None:
+    must(lab, node, "systemctl", "kill", "--kill-whom=main", f"--signal={signal}", "farm-mirror@db")
+    # Until then it still says that it serves, though the other node may get the database.
     Farm(lab).wait("farmd sees that", lambda: database.state(lab, node) != "PRIM (Ready)", seconds=60)
 
 
@@ -445,7 +464,7 @@ def rounds(lab: Lab, chosen: Sequence[str], minutes: float, *, hurries: bool) ->
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests.servers.campaign", description=__doc__.partition("\n")[0])
-    parser.add_argument("--turns", type=int, default=30)
+    parser.add_argument("--turns", type=int, help="so many harms of all kinds, of which not each is a failover")
     parser.add_argument("--failovers", type=int, help="so many failures of the primary, one right after the other")
     parser.add_argument("--jobs", type=int, default=1, help="share the turns among so many clusters")
     parser.add_argument("--minutes", type=float, default=24 * 60, help="begin no further turns then")
@@ -455,7 +474,10 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--pgbench", action="store_true", help="pgbench works beside the clients, as fast as it can")
     parser.add_argument("--steps", action="store_true", help="show what happened when")
     parser.add_argument("--out", type=Path, help="gets each turn as a line of JSON")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if not (arguments.turns or arguments.failovers or arguments.kind):
+        arguments.failovers = _SHORT
+    return arguments
 
 
 def _one_cluster(chosen: list[str], arguments: argparse.Namespace) -> tuple[list[Turn], bool]:
@@ -492,7 +514,7 @@ def main() -> int:
     arguments = _options()
     sys.stderr.write(f"seed {arguments.seed}\n")
     kinds = arguments.kind or (_FAILOVERS if arguments.failovers else list(HARMS))
-    chosen = random.Random(arguments.seed).choices(kinds, k=arguments.failovers or arguments.turns)
+    chosen = random.Random(arguments.seed).choices(kinds, k=arguments.failovers or arguments.turns or _SHORT)
     with ProcessPoolExecutor(arguments.jobs) as pool:
         jobs = [pool.submit(_one_cluster, chosen[job :: arguments.jobs], arguments) for job in range(arguments.jobs)]
         results = [job.result() for job in jobs]
