@@ -157,6 +157,23 @@ def cut_power(lab: Lab, node: str) -> None:
     get_power(lab, node)
 
 
+def cut_one_way(lab: Lab, node: str) -> None:
+    """The primary hears no other server, and all hear it."""
+    for each in NODES:
+        if each != node:
+            lab.cut(each, node)
+    wait_alone(lab, other(node))
+    lab.heal()
+
+
+def freeze_daemons(lab: Lab, node: str) -> None:
+    """The primary's daemons hang while its applications run on; then they wake."""
+    daemons = ["farmd", "farm-engine", *(f"farm-mirror@{name}" for name in UNITS)]
+    must(lab, node, "systemctl", "kill", "--signal=STOP", *daemons)
+    wait_alone(lab, other(node))
+    must(lab, node, "systemctl", "kill", "--signal=CONT", *daemons)
+
+
 def kill_applications(lab: Lab, node: str) -> None:
     """All processes of the applications are killed."""
     kill(lab, node, "all", list(UNITS.values()))
@@ -167,7 +184,9 @@ def kill_mirrors(lab: Lab, node: str) -> None:
     kill(lab, node, "main", [f"farm-mirror@{name}" for name in UNITS])
 
 
-@pytest.mark.parametrize("harm", [swap, cut_power, pull_cable, kill_applications, kill_mirrors])
+@pytest.mark.parametrize(
+    "harm", [swap, cut_power, pull_cable, cut_one_way, freeze_daemons, kill_applications, kill_mirrors]
+)
 def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: Callable[[Lab, str], None]) -> None:
     node = primaries(lab)["mariadb"]
     gather(lab, node)
