@@ -325,6 +325,22 @@ def test_an_agents_child_has_its_own_processes_and_ends_with_them(
         asyncio.run(check(root))
 
 
+def test_a_child_that_stays_stopped_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stopped data path would hang the application for ever, and a stopped spare child would fail a promotion."""
+
+    async def check(root: int) -> None:
+        child = await ChildProcess.start(root)
+        try:
+            os.kill(child.pid, signal.SIGSTOP)
+            await child.do("confine", root=root, records=-1, readable=[])
+        finally:
+            await child.end()
+
+    monkeypatch.setattr("farmd.mirror.node.child.STOPPED_S", 1)
+    with scoped(os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)) as root:
+        asyncio.run(check(root))
+
+
 INHERITING = """
 import contextlib, os, sys
 from farmd.mirror.datapath.confine import confine

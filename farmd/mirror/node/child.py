@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -21,6 +22,8 @@ from farmd.mirror.datapath.filesystem import SEE_LOG
 ANSWER_S = 30.0
 END_S = 5.0
 """Seconds that a child has to end by itself, before it is killed."""
+STOPPED_S = 10
+"""Seconds after which a child that a signal has stopped is continued. Less than ANSWER_S, so that no order fails."""
 _NAME = "the mirror's data path"
 _log = logging.getLogger(__name__)
 
@@ -33,6 +36,7 @@ class ChildProcess:
         self.on_event: Callable[[Message], None] = lambda _: None
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
+        self._waker = asyncio.create_task(self._keep_running())
         ending = os.pidfd_open(process.pid)
         asyncio.get_running_loop().add_reader(ending, self._reap, ending)
 
@@ -90,8 +94,25 @@ class ChildProcess:
         """The child has ended. The kernel says so only when every process in its PID namespace is gone."""
         asyncio.get_running_loop().remove_reader(ending)
         os.close(ending)
+        self._waker.cancel()
         self._process.wait()
         self._reaped.set()
+
+    async def _keep_running(self) -> None:
+        """Continue the child if it stays stopped.
+
+        Nobody else would notice: the agent still answers the peer, so both nodes say "in sync" while programs hang.
+        """
+        is_stopped, for_s = False, 0
+        with contextlib.suppress(ChildProcessError):  # It has ended.
+            while True:
+                await asyncio.sleep(1)
+                for_s += 1
+                if change := os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG):  # noqa: ASYNC222
+                    is_stopped, for_s = change.si_code == os.CLD_STOPPED, 0
+                if is_stopped and for_s >= STOPPED_S:
+                    _log.warning("a signal has stopped %s (process %d); the agent continues it", _NAME, self.pid)
+                    os.kill(self.pid, signal.SIGCONT)
 
     async def _read(self) -> None:
         try:
