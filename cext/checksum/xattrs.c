@@ -12,6 +12,8 @@
 #include "tree.h"
 
 #define LIST_MAX 65536
+// XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so it is left out.
+#define XFS_ACL "trusted.SGI_ACL_"
 
 static ssize_t list(const char *path, int follow, char *names)
 {
@@ -79,7 +81,7 @@ int xattrs_read(int fd, const char *name, struct buffer *to)
 	if (length <= 0)
 		return (int)length;
 	for (char *at = names; at < names + length; at += strlen(at) + 1)
-		if (read_one(path, !name, at, to))
+		if (strncmp(at, XFS_ACL, strlen(XFS_ACL)) && read_one(path, !name, at, to))
 			return -1;
 	return 0;
 }

@@ -8,6 +8,7 @@ import mmap
 import os
 import shutil
 import signal
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -410,3 +411,23 @@ def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_
         two.ctl("start")
         one.wait("failed", lambda status: "the first is table" in status["trouble"], 40)
         one.wait("leaving the other copy alone", lambda status: "is left as it is" in status["why"], 20)
+
+
+def test_acls_reach_an_xfs_from_another_file_system() -> None:
+    """XFS lists each ACL under a second name, which the other copy lacks. Removing that name would remove the ACL."""
+    name, nobody = "system.posix_acl_access", 0xFFFFFFFF
+    entries = [(1, 6, nobody), (2, 4, 99), (4, 0, nobody), (16, 4, nobody), (32, 0, nobody)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
+    with TwoNodes("sac", disks={2: "512M"}, disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        (one.data / "file").touch()
+        os.setxattr(one.data / "file", name, acl)
+        begin(nodes)
+        assert os.getxattr(two.data / "file", name) == acl
+        assert one.ctl("verify")["equal"]
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        write(one.data / "file", b"alone")
+        two.start()
+        assert one.wait_in_sync()["last_resync"]["plan"] == "log"
+        assert os.getxattr(two.data / "file", name) == acl

@@ -16,6 +16,9 @@ from farmd.mirror.datapath.native import checked, library
 
 Attributes = dict[str, Any]
 
+_XFS_ACL = "trusted.SGI_ACL_"
+"""XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so it is left out."""
+
 
 def read(fd: int, st: os.stat_result) -> Attributes:
     """The attributes, ready for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x` extended. Raises OSError."""
@@ -53,7 +56,7 @@ def _extended(fd: int) -> dict[str, str]:
         if error.errno in (errno.EOPNOTSUPP, errno.EPERM):
             return {}
         raise
-    return {os.fsencode(name).hex(): os.getxattr(path, name).hex() for name in names}
+    return {os.fsencode(name).hex(): os.getxattr(path, name).hex() for name in names if not name.startswith(_XFS_ACL)}
 
 
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
