@@ -23,7 +23,11 @@ static int open_quietly(int root, const char *path, int flags)
 
 int tree_open_folder(int root, const char *folder)
 {
-	return open_quietly(root, folder, O_RDONLY | O_DIRECTORY);
+	int fd = open_quietly(root, folder, O_RDONLY | O_DIRECTORY);
+
+	if (fd < 0 && errno == ELOOP) // A symbolic link is no directory. Callers would take ELOOP for a failed disk.
+		errno = ENOTDIR;
+	return fd;
 }
 
 int tree_open_file(int root, const char *path, int flags)

@@ -339,3 +339,14 @@ def test_without_a_resync_behind_a_repair_that_was_cut_the_copies_stay_different
             if differences(nodes.one.data, nodes.two.data, times=False):
                 return
         raise AssertionError("no repair was cut in its middle")
+
+
+def test_a_missing_symbolic_link_is_not_blamed_on_the_primarys_disk() -> None:
+    with TwoNodes("vsl") as nodes:
+        one, two = nodes.nodes
+        (one.data / "link").symlink_to("elsewhere")
+        begin(nodes)
+        (two.data / "link").unlink()
+        assert one.ctl("verify", code=3)["counters"]["errors"] == 0
+        one.ctl("verify", "--repair")
+        assert os.readlink(two.data / "link") == "elsewhere"
