@@ -97,9 +97,10 @@ class DaemonBackend(ServerBackend):
         """Give `member` no new clients. Refused without `force` if no other node would serve them."""
         target = self._serving(member)
         report = await self._engine.report()
+        movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
+        refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable)
         if not force:
-            movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
-            refuse_dark_drain(self._config, report, target, movable)
+            refuse(report)
         why = f": {reason}" if reason else ""
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
@@ -107,6 +108,8 @@ class DaemonBackend(ServerBackend):
         if target.id == self._config.me.id:
             await self.departure.keep_drain()
         done = await self._order(f"{member} takes no new clients", kind="drain", member=target.id)
+        if not force and report.view is not None and target.id not in report.view.drained:
+            await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
         await self._give_notice(target, report, drained=True)
         return done
 
@@ -129,6 +132,22 @@ class DaemonBackend(ServerBackend):
             return Operation(accepted=True, text=text)
         step = "Watch `farmctl status`. To take the order back meanwhile, use this server"
         return Operation(accepted=True, text=f"ordered, but not carried out yet: {text}. {step}")
+
+    async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
+        """Judge an order again after its view: orders that nodes get at the same moment all count on each other.
+
+        Raises Refused, after it has given the orders in `undo`.
+        """
+        report = await self._engine.report()
+        try:
+            refuse(report)
+        except Refused as error:
+            for order in undo:
+                with suppress(Refused):  # Another order has replaced it.
+                    await carry_out(self._engine, **order, lasting=True)
+            cause = "other nodes have stopped serving at the same moment, so farmd has taken this order back"
+            self._events.append("order.undone", f"{error.subject}: {cause}", {})
+            raise Refused(error.subject, cause, "See `farmctl status`, then give one order after the other") from None
 
     async def _give_notice(self, target: Member, before: EngineReport, *, drained: bool) -> None:
         """Tell another node of a drain or a `ready` that has changed no view, if it answers. It may wait to leave."""
@@ -161,16 +180,23 @@ class DaemonBackend(ServerBackend):
         """Set the weight of `member` in one group, or in every group."""
         target = self._serving(member)
         index = None if group is None else self._group(group)
+        action = f"give {member} the weight 0"
+        refuse = partial(refuse_dark_groups, self._config, target=target.id, action=action, force="")
+        report = await self._engine.report()
         if weight == 0:
-            report = await self._engine.report()
-            refuse_dark_groups(self._config, report, target.id, f"give {member} the weight 0", force="")
+            refuse(report)
         where = f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
-        order = {"member": target.id, "weight": weight, "group": index}
-        return await self._order(f"{member} has the weight {weight}{where}", kind="weight", **order)
+        order = {"kind": "weight", "member": target.id, "weight": weight, "group": index}
+        done = await self._order(f"{member} has the weight {weight}{where}", **order)
+        if weight == 0 and report.view is not None:
+            tables = enumerate(report.view.weights)
+            undo = [order | {"weight": table[target.id], "group": at} for at, table in tables if index in (None, at)]
+            await self._take_back_if_dark(refuse, undo)
+        return done
 
     async def explain(self, question: Question) -> Explanation:
         """Which node serves this client, checked against the verdict of the loaded filter."""

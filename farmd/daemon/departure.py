@@ -222,6 +222,9 @@ class Departure:
         if view is None or self._me not in view.members:
             return True
         others = view.members - {self._me}
+        if self._drained_by_us and others and view.members <= view.drained:
+            await self._serve_again(turn=sum(node < self._me for node in others))
+            return False
         is_last = bool(others) and others <= view.drained  # While this node drained, no node would serve.
         if self._me in view.drained or is_last:
             await self._write_mark()
@@ -235,11 +238,24 @@ class Departure:
             self._drained_epoch = drained.epoch
         return False
 
+    async def _serve_again(self, turn: int) -> None:
+        """End the departure's drain, because all nodes are drained. Raises FarmError.
+
+        Nodes that got the order together do this together. They look again by their numbers, so the last one serves.
+        """
+        self._drained_epoch = None  # The `ready` that follows is not a person's.
+        if await carry_out(self._engine, kind="ready", member=self._me) is not None:
+            self._drained_by_us = False
+            await self._write_mark()
+            await asyncio.sleep(turn * _LOOK_S)
+
     async def _write_mark(self) -> None:
-        """Write the mark if it has changed."""
+        """Write the mark if it has changed. If the disk refuses, the next look tries again."""
         serves = not self._drained_by_us and self._drained_epoch is None
         words = ("" if self._drained_by_us else _KEPT) + _SERVES * serves + _FORCED * self._is_forced
         if (text := f"{boot_id()} {self._until_ns}{words}") != self._written:
             self._written = text
-            with suppress(OSError):
+            try:
                 await asyncio.to_thread(replace_file, self._mark, text.encode())
+            except OSError:
+                self._written = ""

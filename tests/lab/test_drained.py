@@ -5,10 +5,14 @@ from __future__ import annotations
 
 import socket
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 
 import pytest
 
+from farmd.base.errors import Refused
 from farmd.client import Client
 from farmd.lab import netns
 from farmd.lab.connections import Connections
@@ -132,6 +136,28 @@ def test_the_last_of_quick_orders_on_several_nodes_counts_without_farm_web(make_
             for order in later:
                 getattr(farm.lab.api("node1"), order)("node2")
             farm.wait("node2 stays", partial(has_stayed, seen), seconds=10)
+
+
+def test_orders_that_all_nodes_get_at_the_same_moment_leave_a_node_for_new_clients(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+
+    def give(order: Callable[[Client, str], object], node: str) -> None:
+        with suppress(Refused):
+            order(farm.lab.api(node), node)
+
+    def everywhere(order: Callable[[Client, str], object]) -> None:
+        with ThreadPoolExecutor(len(NODES)) as pool:
+            list(pool.map(partial(give, order), NODES))
+        farm.wait("a node takes new clients", lambda: any(farm.buckets("node1").values()), seconds=10)
+
+    with Connections(farm.lab.plan, 30):
+        everywhere(lambda api, node: api.drain(node))
+        everywhere(lambda api, node: api.ready(node))
+        everywhere(lambda api, node: api.set_weight(node, 0))
+        everywhere(lambda api, node: api.set_weight(node, 100))
+        everywhere(lambda api, _: api.leave(within_s=60))
+        farm.wait("one node serves on", lambda: sorted(farm.buckets("node1").values()) == [0, 0, 4096], seconds=10)
+        assert not [event for node in NODES for event in farm.events(node) if event["type"] == "leave.failed"]
 
 
 def state_of(farm: Farm, node: str) -> str:

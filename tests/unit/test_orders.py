@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from farmd.base.errors import Refused
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.settings import Orders
@@ -297,3 +298,40 @@ def test_a_leave_that_drains_nothing_waits_for_connections_and_outlasts_a_restar
 
     assert leave(engine, farms.config(tmp_path), still_there) == ""
     assert engine.asked == ["leave"]
+
+
+def test_a_leave_ends_its_drain_if_all_others_were_drained_at_the_same_moment(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    departure = Departure(cast(EngineSupervisor, engine), farms.config(tmp_path), lambda *_: None)
+    asyncio.run(departure._is_free(engine.said))
+    with_a_connection(engine, frozenset(farms.NODES))
+    for _ in range(2):
+        assert not departure._is_taken_back(engine.said)
+        assert not asyncio.run(departure._is_free(engine.said))
+    assert engine.asked == ["drain", "ready"]
+
+
+def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) -> None:
+    config, engine = farms.config(tmp_path), ObedientEngine()
+    departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
+    config.state_dir.touch()  # Nothing can be written below a file.
+    asyncio.run(departure._is_free(engine.said))
+    config.state_dir.unlink()
+    config.state_dir.mkdir()
+    asyncio.run(departure._is_free(engine.said))
+    assert mark_of(config).exists()
+
+
+@pytest.mark.parametrize("is_asking", [False, True])
+def test_an_order_that_no_view_shows_is_said_to_wait_only_while_the_engine_asks(
+    monkeypatch: pytest.MonkeyPatch, is_asking: bool
+) -> None:
+    monkeypatch.setattr("farmd.daemon.requesting.PROMPT_NS", 50_000_000)
+    engine = ObedientEngine()
+    engine.said = replace(engine.said, is_asking=is_asking)
+    order = carry_out(cast(EngineSupervisor, engine), kind="weight", member=ONE, weight=7, group=None)
+    if is_asking:
+        assert asyncio.run(order) is None
+    else:
+        with pytest.raises(Refused, match="another order has replaced it"):
+            asyncio.run(order)
