@@ -10,15 +10,18 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from farmd.base.errors import DaemonUnreachable, NotFound, PeerError, Refused, TimedOut
+from farmd.base.phrases import listed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import duration, envelope, note, say, say_json
-from farmd.cli.session import Session, verb
+from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
 
 if TYPE_CHECKING:
     from farmd.client import Client
 
 _POLL_S = 0.5
+_MOVE_S = 120.0
+"""A drain waits this long for another node to start a module that has moved."""
 _AWAY = SILENT | {MemberState.JOINING}
 
 
@@ -62,15 +65,17 @@ def drain(
     """Give NODE no new clients, and wait until the last is gone.
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml. Prints how many are left whenever that
-    changes. Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain.
+    changes. If a module moves to another node, as a database does, the command also waits until that node serves it.
+    Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain.
     """
     client = session.client()
+    had = set() if force or no_wait else _served(client, by=node)
     answer = client.drain(node, force=force, reason=reason)
     session.show(answer, answer.data["text"], stream=not no_wait)
     if no_wait:
         return
     try:
-        _wait(session, client, node, timeout)
+        _wait(session, client, node, timeout, had)
     except KeyboardInterrupt:
         note(f"farmctl: the drain of {node} goes on; `farmctl ready {node}` ends it")
         raise
@@ -159,7 +164,8 @@ def reload(session: Session) -> None:
     session.show(answer, answer.data["text"])
 
 
-def _wait(session: Session, client: Client, node: str, timeout_s: float | None) -> None:
+def _wait(session: Session, client: Client, node: str, timeout_s: float | None, groups: set[str]) -> None:
+    """Wait until `node` has no connections, and the `groups` that it served are served again."""
     started = time.monotonic()
     first: DrainProgress | None = None
     last: DrainProgress | None = None
@@ -174,8 +180,9 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None) 
         first = first or current
         waited = time.monotonic() - started
         if current is not None and current.done:
+            _wait_moved(client, node, groups, _MOVE_S if timeout_s is None else timeout_s - waited)
             if not session.json:
-                say(f"drained in {duration(waited)}")
+                say(f"drained in {duration(time.monotonic() - started)}")
             return
         if current is not None and current.state in _AWAY:
             _away(first or current, current)
@@ -199,6 +206,22 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None) 
                 f"Wait with `farmctl drain {node}`, or end it with `farmctl ready {node}`",
             )
         time.sleep(_POLL_S if timeout_s is None else min(_POLL_S, max(timeout_s - waited, 0)))
+
+
+def _served(client: Client, by: str = "") -> set[str]:
+    """The groups of which any node has clients, or the node `by`."""
+    members = (one for one in client.status().data["members"] if by in ("", one["name"]))
+    return {share["group"] for one in members for share in one["groups"] if share["buckets"]}
+
+
+def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> None:
+    """A person who reads "drained" may switch the node off, so its databases must have moved. Raises TimedOut."""
+    if not groups or not (moving := sorted(groups - _served(client))):
+        return
+    note(f"farmctl: waiting until another node serves {listed(moving)}")
+    if not wait_until(lambda: groups <= _served(client), within_s):
+        cause = f"its connections have ended, but no other node serves {listed(moving)} yet"
+        raise TimedOut(f"drain of {node}", cause, f"Leave {node} switched on, and see `farmctl status`")
 
 
 def _progress(client: Client, node: str) -> DrainProgress | None:

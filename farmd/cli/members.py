@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace as changed
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
@@ -40,6 +40,8 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
 
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
     so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
+
+    If two servers are left, they need a third vote (`farmctl third-vote`). Without it, each stops when the other fails.
     """
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
     is_out = node in known["former"]
@@ -63,6 +65,10 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     with _half_done(node):
         _rekey(session, others, alone=alone)
     wait_for_voters(session, f"{node} is no member any more")
+    with suppress(FarmError):  # The removal is done, whatever farmd answers now.
+        for problem in session.client().status().data["problems"]:
+            if problem.get("order") == "third-vote":
+                note(f"farmctl: {problem['text']}. {problem['next_step']}")
     session.done(f"{node} is no member any more. To remove farmd from it, run `apt-get purge farmd` there.")
 
 

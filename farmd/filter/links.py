@@ -15,7 +15,7 @@ from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
 from farmd.model.interfaces import InterfaceFacts
 
-_VETH = "veth fixes a frame's type before native XDP runs, so frames to the virtual MAC would be lost"
+_VETH = "on veth only this mode works: with native XDP, frames to the virtual MAC would be lost"
 _VETH_DIRECTED = "veth loses what native XDP sends on unless its other end has XDP or GRO on"
 _BOND = "a bond hands native XDP on to its members, of which the filter knows nothing"
 _ORDERED = "farm.toml says so"

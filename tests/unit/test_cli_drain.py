@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import signal
 from collections.abc import Iterator
@@ -44,6 +45,28 @@ def test_drain_prints_the_connections_as_they_fall(farm: Served, capsys: pytest.
     ]
     assert lines[-1].startswith("drained in ")
     assert farm.backend.asked == [("drain", "node2", False, "disk")]
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_drain_waits_until_another_node_serves_what_has_moved(
+    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, arrives: bool
+) -> None:
+    status, looks = farm.backend.status, itertools.count()
+
+    async def moving() -> FarmStatus:
+        shown, look = await status(), next(looks)
+        owner = "node2" if look == 0 else "node1" if arrives and look > 3 else ""
+        for one in shown["members"]:
+            for share in one["groups"]:
+                share["buckets"] = 4096 * (one["name"] == owner)
+        return shown
+
+    monkeypatch.setattr(farm.backend, "status", moving)
+
+    assert ctl(farm, "drain", "node2", "--timeout", "60" if arrives else "0.5") == (0 if arrives else 7)
+    said = capsys.readouterr()
+    assert "waiting until another node serves" in said.err
+    assert ("drained in" in said.out, "Leave node2 switched on" in said.err) == (arrives, not arrives)
 
 
 def test_drain_in_json_is_one_object_a_line(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
@@ -118,7 +141,7 @@ def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served, capsys: pyt
         nonlocal calls
         calls += 1
         answer = await status()
-        if calls == 2:
+        if calls == 3:  # The first call is before the drain.
             answer["members"][1].update({"state": "failed", "connections": None})
         return answer
 
