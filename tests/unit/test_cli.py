@@ -420,7 +420,7 @@ class ClusterOfTwo(Client):
             {"id": n, "at": "2026-08-01T12:00:00Z", "text": "is well", "data": {"module": "web"}} for n in (1, 2)
         ]
         data = {
-            "FarmStatus": {"members": [member(1), member(2, "left")]},
+            "FarmStatus": {"members": [member(1), member(2, "left")], "problems": []},
             "Change": {"revision": 7, "text": "revision 7", "difference": "- node2"},
             "Configuration": {"revision": {"number": 7}, "is_in_force": True, "former": [], "is_settled": True},
             "EventList": {"events": happened},

@@ -47,7 +47,7 @@ class Cluster:
         self.members[-1]["state"] = "left"
 
     def status(self) -> Any:
-        return SimpleNamespace(data={"members": self.members})
+        return SimpleNamespace(data={"members": self.members, "problems": []})
 
     def configuration(self) -> Any:
         former = sorted(self.knowing - {one["name"] for one in self.members})
@@ -108,6 +108,20 @@ def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(members, "change", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
+
+
+def test_a_removal_says_that_two_servers_need_a_third_vote(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = Cluster()
+    problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}]
+    monkeypatch.setattr(
+        cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
+    )
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "node3")
+    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
 
 
 def test_a_server_whose_vote_is_needed_is_not_made_to_leave(monkeypatch: pytest.MonkeyPatch) -> None:
