@@ -122,15 +122,25 @@ def leave(
     leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this
     node waits to leave, this node stays.
 
-    While the node waits, `farmctl ready` on any node keeps it in the farm. Only the node's own `status` shows the wait:
-    the other nodes show a drain. If all other nodes are drained, this node takes new clients until it leaves.
+    While the node waits, `farmctl ready` on any node keeps it in the farm. Ctrl-C does not: it only ends the display.
+    If all other nodes are drained, this node takes new clients until it leaves.
     """
     client = session.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
     answer = client.leave(force=force, within_s=within)
     session.show(answer, answer.data["text"], stream=not no_wait)
+    try:
+        if not no_wait:
+            _follow_leave(session, client, seen)
+    except KeyboardInterrupt:
+        note("farmctl: the node still leaves. To keep it in the farm, run `farmctl ready`")
+        raise
+
+
+def _follow_leave(session: Session, client: Client, seen: int) -> None:
+    """Show the connections until the node has left. `seen`: the last event before the order. Raises Refused."""
     last: DrainProgress | None = None
-    while not no_wait:
+    while True:
         try:
             status = client.status().data
             events = client.events(after=seen).data["events"]

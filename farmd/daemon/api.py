@@ -96,7 +96,6 @@ def build(
         ApiPath("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
         ApiPath("/v1/reload", "Operation", api.reload, "POST"),
         ApiPath("/v1/leave", "Operation", api.leave, "POST"),
-        ApiPath("/v1/leave/drain", "Operation", api.take_notice, "POST", is_order=False),
         *more,
     ]
 
@@ -210,10 +209,6 @@ class _Api:
         if within_s < 0:
             raise BadRequest("within_seconds", f"{within_s} is out of range", "Give a whole number from 0")
         return await self._backend.leave(body.value("force", bool, default=False), within_s)
-
-    async def take_notice(self, request: Request) -> Operation:
-        body = await Body.read(request, {"wanted"})
-        return await self._backend.take_notice(drained=body.value("wanted", bool))
 
     async def on_farm_error(self, _: Request, error: FarmError) -> Response:
         data: dict[str, Any] = dict(error_data(error))

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.errors import NotFound, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.inforce import LocalConfigs
@@ -36,7 +35,7 @@ from farmd.model.answers import (
     ProblemData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import SILENT, Role
+from farmd.model.nodes import Role
 from farmd.model.question import Question
 
 if TYPE_CHECKING:
@@ -44,7 +43,6 @@ if TYPE_CHECKING:
 
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""
-_NOTICE_S = 1.0
 """How long an order waits for the node that it concerns to take notice."""
 
 
@@ -62,7 +60,6 @@ class DaemonBackend(ServerBackend):
         filter_: Filter | None,
         problems: list[ProblemData],
         movable: Callable[[], frozenset[str]],
-        nodes: ClusterNodes,
     ) -> None:
         """`movable`: see `ModuleHost`."""
         super().__init__(daemon)
@@ -73,7 +70,6 @@ class DaemonBackend(ServerBackend):
         self._filter = filter_
         self._problems = problems
         self._movable = movable
-        self._nodes = nodes
         self.departure = Departure(engine, config, daemon.tell, movable)
 
     async def status(self) -> FarmStatus:
@@ -105,12 +101,9 @@ class DaemonBackend(ServerBackend):
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
-        if target.id == self._config.me.id:
-            await self.departure.keep_drain()
         done = await self._order(f"{member} takes no new clients", kind="drain", member=target.id)
         if not force and report.view is not None and target.id not in report.view.drained:
             await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
-        await self._give_notice(target, report, drained=True)
         return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
@@ -120,11 +113,8 @@ class DaemonBackend(ServerBackend):
             return await self._go_on_alone(target)
         if target.id == self._config.me.id:
             self.departure.take_back()
-        report = await self._engine.report()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
-        done = await self._order(f"{member} takes its share again", kind="ready", member=target.id)
-        await self._give_notice(target, report, drained=False)
-        return done
+        return await self._order(f"{member} takes its share again", kind="ready", member=target.id)
 
     async def _order(self, text: str, **order: Any) -> Operation:
         """Carry a person's order out, and answer with `text`. The answer says so if the order still waits."""
@@ -148,24 +138,6 @@ class DaemonBackend(ServerBackend):
             cause = "other nodes have stopped serving at the same moment, so farmd has taken this order back"
             self._events.append("order.undone", f"{error.subject}: {cause}", {})
             raise Refused(error.subject, cause, "See `farmctl status`, then give one order after the other") from None
-
-    async def _give_notice(self, target: Member, before: EngineReport, *, drained: bool) -> None:
-        """Tell another node of a drain or a `ready` that has changed no view, if it answers. It may wait to leave."""
-        if target.id == self._config.me.id or before.view is None or (target.id in before.view.drained) != drained:
-            return
-        with suppress(FarmError):
-            if any(peer.id == target.id and peer.state not in SILENT for peer in before.peers):
-                await self._nodes.call(target.name, "POST", "/v1/leave/drain", {"wanted": drained}, within_s=_NOTICE_S)
-
-    async def take_notice(self, *, drained: bool) -> Operation:
-        """Another node has got a drain or a `ready` for this one. That matters only to a departure that waits."""
-        if not self.departure.is_waiting:
-            return Operation(accepted=False, text=f"{self.name} is not about to leave the farm")
-        if not drained:
-            self.departure.take_back()
-            return Operation(accepted=True, text=f"{self.name} stays in the farm")
-        await self.departure.keep_drain()
-        return Operation(accepted=True, text=f"{self.name} stays drained when it comes back")
 
     async def _go_on_alone(self, target: Member) -> Operation:
         if target.id != self._config.me.id:
@@ -220,7 +192,8 @@ class DaemonBackend(ServerBackend):
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
         if await self.departure.has_drained():
             return Operation(accepted=True, text=f"{self.name} takes no new clients, and leaves {when}")
-        return Operation(accepted=True, text=f"{self.name} is not drained, and leaves {when}")
+        still = "takes new clients for now, and " if within_s else ""
+        return Operation(accepted=True, text=f"{self.name} {still}leaves {when}")
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id

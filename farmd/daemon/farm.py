@@ -100,14 +100,14 @@ class LocalFarm:
             daemon.add(registers)
         self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
-        self._orders = OrderKeeper(config, self._engine, configs.store)
+        self._orders = OrderKeeper(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
         daemon.add(self._orders)
         self._votes: VoteKeeper | None = None
         if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
             self._votes = VoteKeeper(config, self._engine, lockout, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         self.backend = DaemonBackend(
-            daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
+            daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable
         )
         self._health: HealthServer | None = None
         for event in configs.missed:
@@ -238,8 +238,6 @@ class LocalFarm:
             self._census.wake()
             self._modules.farm_changed()
             self._orders.wake()
-        elif event["type"] == EventType.MEMBER_READY and event["data"]["member"] == self._config.me.id:
-            self.backend.departure.note_ready(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_LOST:
             self._census.lease_lost(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_REGAINED:

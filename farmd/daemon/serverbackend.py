@@ -100,10 +100,6 @@ class ServerBackend:
         """Refused."""
         raise self.outside()
 
-    async def take_notice(self, *, drained: bool) -> Operation:
-        """Refused."""
-        raise self.outside()
-
     def outside(self) -> Refused:
         """Why this server cannot do what a member of a cluster can."""
         step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"

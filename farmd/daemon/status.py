@@ -218,8 +218,11 @@ def _problems(
             text=f"{config.me.name} serves alone; if only the link broke, so does the other server (exclusive=false)",
             next_step="Bring the peer or the link to it back, or add a witness and use profile exclusive",
         )
+    waiting = () if report.view is None else report.view.departures.waiting & report.view.members
+    departing = {node.name for node in config.nodes if node.id in waiting}
     for member in members:
-        for problem in _member_problems(config, member, is_needed=not lease["valid"]):
+        is_needed, is_departing = not lease["valid"], member["name"] in departing
+        for problem in _member_problems(config, member, is_needed=is_needed, is_departing=is_departing):
             yield {**problem, "node": member["name"]}
     yield from hindered_problems(config, report)
     for warning in report.warnings:
@@ -266,7 +269,9 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     return f"Start {listed(away)}, or mend the network. {alone}", "alone"
 
 
-def _member_problems(config: FarmConfig, member: MemberData, *, is_needed: bool) -> Iterator[ProblemData]:
+def _member_problems(
+    config: FarmConfig, member: MemberData, *, is_needed: bool, is_departing: bool
+) -> Iterator[ProblemData]:
     """Why a member does not serve, as far as this node can tell.
 
     `is_needed`: this node has no lease, so it must not advise removing the member.
@@ -291,9 +296,15 @@ def _member_problems(config: FarmConfig, member: MemberData, *, is_needed: bool)
             text=f"{config.me.name} does not hear {member['name']}, but other nodes do, so {member['name']} serves",
             next_step=f"Find out what blocks UDP port {config.port} from there to here",
         )
-    if member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not any(
-        share["effective_weight"] for share in member["groups"]
-    ):
+    if is_departing and not member["self"]:  # `Departure` says this of our own node, and with its deadline.
+        yield ProblemData(
+            severity="warning",
+            text=f"{member['name']} leaves the farm when its last connection ends, or its time is up",
+            next_step=f"Wait, or keep it in the farm with `farmctl ready {member['name']}`",
+            order="ready",
+        )
+    is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not is_departing
+    if is_drained and not any(share["effective_weight"] for share in member["groups"]):
         yield ProblemData(
             severity="warning",
             text=f"{member['name']} is drained, so it takes no new clients",

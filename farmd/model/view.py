@@ -136,6 +136,18 @@ def first_roll(everyone: frozenset[NodeId]) -> Roll:
 
 
 @dataclass(frozen=True, slots=True)
+class Departures:
+    """The nodes that have the order to leave, and wait for their connections to end."""
+
+    waiting: frozenset[NodeId] = frozenset()
+    drained: frozenset[NodeId] = frozenset()
+    """The waiting nodes that are drained for this reason only. Their drain ends with their departure."""
+
+
+NO_DEPARTURES = Departures()
+
+
+@dataclass(frozen=True, slots=True)
 class View:
     """Members, weights and the owner of every bucket, under one ballot.
 
@@ -159,11 +171,17 @@ class View:
     lease_ns: int = 0
     """How long a lease lasts: holders and voters must count alike, whatever farm.toml each of them has."""
     hindered: tuple[frozenset[NodeId], ...] = ()
+    departures: Departures = NO_DEPARTURES
 
     @property
     def epoch(self) -> int:
         """The ballot's counter: what people see as the view's number."""
         return self.ballot.counter
+
+    @property
+    def drained_by_order(self) -> frozenset[NodeId]:
+        """The nodes that a person has drained. They stay drained until a person ends that."""
+        return self.drained - self.departures.drained
 
     def weight(self, group: int, node: NodeId) -> int:
         """The weight that counts for `node` now: 0 while it is away, hindered, or drained and not needed."""

@@ -99,10 +99,7 @@ def test_of_two_nodes_that_are_to_leave_at_once_one_stays_for_the_majority(make_
 
 
 def test_a_leave_that_waits_follows_orders_that_another_node_gets(make_farm: MakeFarm) -> None:
-    """No view shows the `drain`: it finds the node drained already."""
-    farm = make_farm(console=True)
-    there = Client(farm.lab.plan.directory / "node1" / "api.sock", node="node2")
-    farm.wait("node2 takes orders of node1", lambda: bool(there.status()), seconds=PATIENCE_S)
+    farm = make_farm()
     with Connections(farm.lab.plan, 30):
         farm.lab.api("node2").leave(within_s=60)
         farm.lab.api("node1").ready("node2")
@@ -158,6 +155,15 @@ def test_orders_that_all_nodes_get_at_the_same_moment_leave_a_node_for_new_clien
         everywhere(lambda api, _: api.leave(within_s=60))
         farm.wait("one node serves on", lambda: sorted(farm.buckets("node1").values()) == [0, 0, 4096], seconds=10)
         assert not [event for node in NODES for event in farm.events(node) if event["type"] == "leave.failed"]
+        shown = [problem["text"] for problem in farm.status("node1")["problems"]]
+        assert [text.split()[0] for text in sorted(shown) if "leaves the farm" in text] == list(NODES)
+
+        with ThreadPoolExecutor(len(NODES)) as pool:  # The node that serves is drained as soon as another one is ready.
+            list(pool.map(farm.lab.api("node1").ready, NODES))
+        farm.wait(
+            "all stay", lambda: all(farm.first_event(node, "leave.failed", after=0) for node in NODES), seconds=10
+        )
+        farm.wait_serving(NODES)
 
 
 def state_of(farm: Farm, node: str) -> str:

@@ -9,7 +9,7 @@ from itertools import permutations
 import pytest
 
 from farmd.cluster.protocol.commands import EventType
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, SetWeight
+from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, SetWeight
 from farmd.cluster.protocol.serving import planes_under
 from farmd.cluster.protocol.settings import Orders
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
@@ -289,6 +289,49 @@ def test_a_planned_leave_makes_nobody_wait(name: int) -> None:
     assert rest.planes[0].fresh == 0, "the leaver's connections are gone, so they must be reset, not ignored"
     assert EventType.MEMBER_LEFT in told(world, 1)
     assert EventType.MEMBER_FAILED not in told(world, 1)
+
+
+@pytest.mark.parametrize("order", list(permutations((N0, N1, N2))))
+def test_of_nodes_that_all_wait_to_leave_one_serves_and_each_ready_counts(order: tuple[NodeId, ...]) -> None:
+    world = formed(Farm(3))
+    for node in order:
+        world.request(node, Depart(node))
+    assert darkest_gap_ns(world, SECOND) <= 5 * MS
+    view = status(world, 0).view
+    assert (len(view.drained), view.departures.waiting) == (2, world.nodes)
+    for node in order:
+        world.request(N1, Ready(node))
+        wait(world, 20 * MS)
+    assert darkest_gap_ns(world, SECOND) <= 5 * MS
+    view = status(world, 0).view
+    assert not view.drained | view.departures.waiting
+
+
+def test_a_node_that_waits_to_leave_serves_while_no_other_node_can() -> None:
+    world = formed(Farm(3))
+    world.request(N0, SetWeight(N0, 0, None))
+    world.request(N1, Depart(N1))
+    wait(world, SECOND)
+    assert status(world, 0).view.drained == {N1}
+    world.request(N0, Drain(N2))
+    assert darkest_gap_ns(world, SECOND) <= 5 * MS
+    world.request(N0, Ready(N2))
+    wait(world, SECOND)
+    assert status(world, 0).view.drained == {N1}
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_a_departure_ends_with_the_leave_and_the_drain_of_a_person_stays(is_drained: bool) -> None:
+    world = formed(Farm(3))
+    world.request(N2, Depart(N2))
+    wait(world, SECOND)
+    if is_drained:
+        world.request(N0, Drain(N2))
+        wait(world, SECOND)
+    world.request(N2, Leave())
+    wait(world, SECOND)
+    view = status(world, 0).view
+    assert (N2 in view.drained, view.departures.waiting) == (is_drained, frozenset())
 
 
 def test_a_node_that_left_may_come_back() -> None:

@@ -3,20 +3,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
-from pathlib import Path
-from typing import cast
 
 import pytest
 
 from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Profile
-from farmd.daemon.departure import Departure
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave
-from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -66,13 +61,10 @@ def test_the_last_server_may_not_go() -> None:
         refuse_dark_leave(FARM, replace(report, view=only))
 
 
-def test_drained_servers_take_the_clients_of_the_last_one_that_leaves(tmp_path: Path) -> None:
+def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
     """Without a drain: while that one drained, nobody would take new clients."""
     others_drained = seen({}, drained=frozenset({TWO, THREE}))
     refuse_dark_leave(FARM, others_drained)
-
-    departure = Departure(cast(EngineSupervisor, None), farms.config(tmp_path), lambda *_: None)
-    assert asyncio.run(departure._is_free(others_drained))
 
 
 def test_two_of_the_profile_available_part_in_peace() -> None:

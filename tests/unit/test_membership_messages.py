@@ -26,12 +26,12 @@ from farmd.cluster.protocol.messages import (
     decode,
     encode,
 )
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, RequestId, SetWeight
+from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, RequestId, SetWeight
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NOBODY
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, BootId, NodeId
 from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS
-from farmd.model.view import Ballot, ConfigId, Roll, View
+from farmd.model.view import Ballot, ConfigId, Departures, Roll, View
 
 u32 = st.integers(0, 2**32 - 1)
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)
@@ -51,12 +51,13 @@ heartbeats = st.builds(
 remaining = st.lists(st.tuples(nodes, u32), max_size=64).map(tuple)
 replies = st.builds(PreVoteReply, ballots, flags, ballots, ballots, remaining, st.none() | rolls)
 planes = st.lists(st.integers(0, ALL_BUCKETS), min_size=1, max_size=MAX_GROUPS).map(tuple)
-request_ids = st.builds(RequestId, nodes, boots, u32)
+request_ids = st.builds(RequestId, nodes, boots.filter(bool), u32)
 groups = st.none() | st.integers(0, MAX_GROUPS - 1)
 requests = (
     st.builds(Drain, nodes)
     | st.builds(Ready, nodes)
     | st.builds(SetWeight, nodes, st.integers(0, 255), groups)
+    | st.builds(Depart, nodes, flags)
     | st.builds(Leave, flags)
 )
 
@@ -73,8 +74,11 @@ def views(draw: st.DrawFn) -> View:
     some = st.frozensets(nodes, max_size=5)
     idle = tuple(draw(st.frozensets(nodes, max_size=3)) for _ in range(count))
     hindered = idle if any(idle) else ()
+    waiting = draw(st.frozensets(nodes))
+    departures = Departures(waiting, waiting - draw(some))
     return View(
-        draw(ballots), members, draw(some), weights, owners, draw(files), draw(rolls), draw(some), draw(u32), hindered
+        draw(ballots), members, draw(some), weights, owners, draw(files), draw(rolls), draw(some), draw(u32), hindered,
+        departures,
     )  # fmt: skip
 
 

@@ -14,20 +14,28 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.cluster.engine.configstore import ConfigStore
+from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.protocol.asking import fold
+from farmd.cluster.protocol.messages import Ask
+from farmd.cluster.protocol.requests import Depart, Drain, Ready, RequestId
 from farmd.cluster.protocol.settings import Orders
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
-from farmd.daemon.departure import Departure, mark_of
+from farmd.daemon.departure import Departure
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import ConfigId, weights_table
+from farmd.model.nodes import BootId, MemberState, NodeId
+from farmd.model.view import ConfigId, View, weights_table
 from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES
-SET = weights_table({ONE: 100, TWO: 50})
+SET = weights_table({ONE: 100, TWO: 50, THREE: 1})
+
+
+def mark_of(config: FarmConfig) -> Path:
+    return config.state_dir / "departs"
 
 
 class ObedientEngine:
@@ -36,8 +44,13 @@ class ObedientEngine:
     def __init__(self) -> None:
         self.said = farms.report(replace(farms.view(drained=frozenset({TWO})), weights=(SET, SET)))
         self.asked: list[str] = []
-        self.leaving = False
+        self.leaving = self.is_old = False
         self.reports = 0
+
+    @property
+    def view(self) -> View:
+        assert self.said.view is not None
+        return self.said.view
 
     def goes_by_our_config(self, _: EngineReport) -> bool:
         return True
@@ -46,23 +59,31 @@ class ObedientEngine:
         self.reports += 1
         return self.said
 
-    async def ask(self, _: str, kind: str, **__: Any) -> None:
-        view = self.said.view
-        assert view is not None
-        self.asked.append(kind)
-        drained = view.drained | {ONE} if kind == "drain" else view.drained - {ONE}
-        self.said = replace(self.said, view=replace(view, drained=drained))
+    async def ask(self, _: str, **order: Any) -> None:
+        self.asked.append(order["kind"])
+        self.elsewhere(**order)
+
+    def elsewhere(self, **order: Any) -> None:
+        """The proposer carries an order out. An old proposer knows no departures."""
+        request = request_of({"member": ONE} | order)
+        if self.is_old and isinstance(request, Depart):
+            request = (Drain if request.is_wanted else Ready)(request.node)
+        wishes = fold(self.view, (), [Ask(RequestId(ONE, BootId(1), 1), request)])
+        self.said = replace(self.said, view=replace(self.view, drained=wishes.drained, departures=wishes.departures))
+
+
+def keeper_of(config: FarmConfig, engine: ObedientEngine, wants_to_leave: Callable[[], bool] = bool) -> OrderKeeper:
+    return OrderKeeper(config, cast(EngineSupervisor, engine), ConfigStore(config.state_dir), wants_to_leave)
 
 
 def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path: Path) -> None:
     database = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
-    config, store = replace(farms.config(tmp_path), modules=(database,)), ConfigStore(tmp_path)
-    keeper = OrderKeeper(config, cast(EngineSupervisor, ObedientEngine()), store)
-    report = asyncio.run(ObedientEngine().report())
-    assert not asyncio.run(keeper._look(report))
-    assert not store.orders(farms.FILE).drained, "it may be about to shut down, as all others"
-    keeper._since_s[TWO] -= 60
-    assert asyncio.run(keeper._look(report))
+    config, engine = replace(farms.config(tmp_path), modules=(database,)), ObedientEngine()
+    config.state_dir.mkdir()
+    store = ConfigStore(config.state_dir)
+    engine.elsewhere(kind="depart", member=THREE)
+    assert engine.view.drained == {TWO, THREE}, "but node3 may be about to shut down, as all others"
+    assert asyncio.run(keeper_of(config, engine)._look(engine.said))
     configured = weights_table(config.weights[1])
     assert store.orders(farms.FILE) == Orders(frozenset({TWO}), (SET, configured))
     assert store.orders(ConfigId(1)) == Orders(frozenset({TWO})), "another configuration has other groups"
@@ -77,38 +98,32 @@ def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:
     async def scene() -> None:
         before, after = (Departure(supervisor, config, lambda *_: None) for _ in range(2))
         before.begin(0.5)
-        while not engine.asked:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await before.has_drained()
         assert before._task is not None
         before._task.cancel()
-        keeper = OrderKeeper(config, supervisor, ConfigStore(config.state_dir))
+        keeper = keeper_of(config, engine, lambda: after.is_wanted)
         after.go_on()
         await keeper._look(engine.said)
         assert after._task is not None
         await after._task
 
     asyncio.run(scene())
-    assert engine.asked == ["drain", "leave"]
+    assert engine.asked == ["depart", "leave"]
     assert engine.leaving
     assert not mark_of(config).exists()
 
 
-def test_a_node_that_was_to_leave_and_lost_its_power_is_not_drained_for_good(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_after_a_power_cut_during_a_leave_only_the_drain_of_a_person_is_left(tmp_path: Path, is_drained: bool) -> None:
     config, engine = farms.config(tmp_path), ObedientEngine()
     config.state_dir.mkdir()
-    supervisor = cast(EngineSupervisor, engine)
-    asyncio.run(Departure(supervisor, config, lambda *_: None)._is_free(engine.said))
-    store = ConfigStore(config.state_dir)
-    store.write_orders(farms.FILE, Orders(frozenset({TWO})))
-    keeper = OrderKeeper(config, supervisor, store)
+    engine.elsewhere(kind="depart")
+    if is_drained:
+        engine.elsewhere(kind="drain")
+    keeper = keeper_of(config, engine)
     assert not asyncio.run(keeper._look(engine.said))
-    assert engine.asked == ["drain", "ready"]
     assert asyncio.run(keeper._look(engine.said))
-
-    asyncio.run(engine.ask("request", "drain"))  # by a person
-    again = OrderKeeper(config, supervisor, store)
-    asyncio.run(again._look(engine.said))
-    assert engine.asked == ["drain", "ready", "drain"]
+    assert (ONE in engine.view.drained, engine.view.departures.waiting) == (is_drained, frozenset())
 
 
 def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> None:
@@ -120,13 +135,13 @@ def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> 
         departure = Departure(cast(EngineSupervisor, engine), config, lambda kind, *_: told.append(kind))
         departure.begin(3)
         await asyncio.sleep(1)
-        await engine.ask("request", "ready")
+        engine.elsewhere(kind="ready")
         assert departure._task is not None
         await departure._task
         assert list(departure.problems()) == []
 
     asyncio.run(scene())
-    assert engine.asked == ["drain", "ready"]
+    assert engine.asked == ["depart"]
     assert told == ["leave.failed"]
     assert not mark_of(config).exists()
 
@@ -183,7 +198,8 @@ def lose_node3(engine: ObedientEngine) -> None:
 def test_a_leave_is_given_up_if_the_majority_has_come_to_need_this_node(tmp_path: Path) -> None:
     engine = ObedientEngine()
     assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), lambda: lose_node3(engine))
-    assert engine.asked == ["drain", "ready"]
+    assert engine.asked == ["depart", "stay"]
+    assert engine.view.drained == {TWO}
     assert not engine.leaving
 
 
@@ -191,7 +207,7 @@ def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(tmp_path:
     engine = ObedientEngine()
 
     def node3_goes() -> None:
-        engine.said = farms.report(farms.view(frozenset({ONE, TWO}), drained=frozenset({ONE})))
+        engine.said = farms.report(replace(engine.view, members=frozenset({ONE, TWO})))
         asyncio.get_running_loop().call_later(1, lose_node3, engine)
 
     assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), node3_goes)
@@ -200,14 +216,14 @@ def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(tmp_path:
 def test_a_forced_leave_stays_forced_when_farmd_starts_again(tmp_path: Path) -> None:
     engine = ObedientEngine()
     assert leave(engine, farms.config(tmp_path), lambda: lose_node3(engine), force=True) == ""
-    assert engine.asked == ["drain", "leave"]
+    assert engine.asked == ["depart", "leave"]
 
 
 def test_ready_ends_a_leave_also_while_farmd_starts_again(tmp_path: Path) -> None:
     engine = ObedientEngine()
     undrained = engine.said
     assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), lambda: setattr(engine, "said", undrained))
-    assert engine.asked == ["drain"]
+    assert engine.asked == ["depart"]
 
 
 def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
@@ -215,32 +231,31 @@ def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
     undrained = engine.said
 
     def ready_comes_late() -> None:
-        engine.said = farms.report(farms.view(frozenset({ONE, TWO}), drained=frozenset({ONE})))
+        engine.said = farms.report(replace(engine.view, members=frozenset({ONE, TWO})))
         asyncio.get_running_loop().call_later(0.8, setattr, engine, "said", undrained)
 
     assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready_comes_late)
-    assert engine.asked == ["drain"]
+    assert engine.asked == ["depart"]
 
 
-def test_a_drain_that_was_ordered_during_a_leave_outlasts_restarts_and_a_power_loss(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_a_leave_under_a_proposer_of_an_earlier_release_ends_only_its_own_drain(
+    tmp_path: Path, is_drained: bool
+) -> None:
     config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
-    supervisor = cast(EngineSupervisor, engine)
+    engine.is_old = True
+    if is_drained:
+        engine.elsewhere(kind="drain")
 
     async def scene() -> None:
-        before, after = (Departure(supervisor, config, lambda *_: None) for _ in range(2))
-        before.begin(10)
-        while not engine.asked:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        await before.keep_drain()
-        after.go_on()
-        assert after.is_waiting
-        assert not after._drained_by_us
+        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
+        departure.begin(0.5)
+        assert await departure.has_drained()
+        assert departure._task is not None
+        await departure._task
 
     asyncio.run(scene())
-    mark_of(config).write_text("earlier" + mark_of(config).read_text())
-    asyncio.run(OrderKeeper(config, supervisor, ConfigStore(config.state_dir))._look(engine.said))
-    assert engine.asked == ["drain"]
+    assert (engine.asked, ONE in engine.view.drained) == (["depart", "leave"], is_drained)
 
 
 def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:
@@ -256,28 +271,22 @@ def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_
     asyncio.run(scene())
 
 
-@pytest.mark.parametrize("is_drained_again", [False, True])
-def test_a_ready_on_another_node_ends_a_leave_before_its_second_look(tmp_path: Path, is_drained_again: bool) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
+@pytest.mark.parametrize("then", [{"kind": "drain"}, {"kind": "ready", "member": TWO}])
+@pytest.mark.parametrize("drained", [set(), {ONE}, {TWO, THREE}])
+def test_a_ready_on_another_node_ends_a_leave_whatever_follows_it(
+    tmp_path: Path, drained: set[NodeId], then: dict[str, Any]
+) -> None:
+    """Also if the `ready` ends no drain, because this node was the last one that served."""
+    engine = ObedientEngine()
+    with_a_connection(engine, frozenset(drained))
 
-    async def scene() -> None:
-        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
-        departure.begin(1)
-        assert await departure.has_drained()
-        assert departure._task is not None
-        assert engine.said.view is not None
-        departure.note_ready(engine.said.view.epoch - 1)
-        await asyncio.sleep(0)
-        assert not departure._task.done(), "that `ready` was before the order to leave"
-        if is_drained_again:
-            departure.note_ready(engine.said.view.epoch + 1)
-        else:
-            await engine.ask("request", "ready")
-        await asyncio.wait([departure._task])
+    def ready() -> None:
+        engine.elsewhere(kind="ready")
+        engine.elsewhere(**then)
 
-    asyncio.run(scene())
-    assert engine.asked == (["drain"] if is_drained_again else ["drain", "ready"])
+    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready)
+    assert engine.asked == ["depart"]
+    assert (ONE in engine.view.drained) == (then["kind"] == "drain")
 
 
 def with_a_connection(engine: ObedientEngine, drained: frozenset[NodeId]) -> None:
@@ -294,21 +303,10 @@ def test_a_leave_that_drains_nothing_waits_for_connections_and_outlasts_a_restar
     with_a_connection(engine, frozenset(drained))
 
     def still_there() -> None:
-        assert engine.asked == []
+        assert (engine.asked, engine.view.drained) == (["depart"], frozenset(drained))
 
     assert leave(engine, farms.config(tmp_path), still_there) == ""
-    assert engine.asked == ["leave"]
-
-
-def test_a_leave_ends_its_drain_if_all_others_were_drained_at_the_same_moment(tmp_path: Path) -> None:
-    engine = ObedientEngine()
-    departure = Departure(cast(EngineSupervisor, engine), farms.config(tmp_path), lambda *_: None)
-    asyncio.run(departure._is_free(engine.said))
-    with_a_connection(engine, frozenset(farms.NODES))
-    for _ in range(2):
-        assert not departure._is_taken_back(engine.said)
-        assert not asyncio.run(departure._is_free(engine.said))
-    assert engine.asked == ["drain", "ready"]
+    assert engine.asked == ["depart", "leave"]
 
 
 def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, Request, SetWeight
+from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, Request, SetWeight
 from farmd.model.nodes import NodeId
 
 
@@ -17,6 +17,8 @@ def request_of(arguments: dict[str, Any]) -> Request:
             return Drain(NodeId(arguments["member"]))
         case "ready":
             return Ready(NodeId(arguments["member"]))
+        case "depart" | "stay" as kind:
+            return Depart(NodeId(arguments["member"]), kind == "depart")
         case "weight":
             return SetWeight(NodeId(arguments["member"]), arguments["weight"], arguments["group"])
         case "leave":

@@ -15,7 +15,7 @@ from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.planes import Planes
-from farmd.model.view import NO_ROLL, Ballot, ConfigId, View
+from farmd.model.view import NO_ROLL, Ballot, ConfigId, Departures, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +179,7 @@ def _encode_view(view: View) -> dict[str, Any]:
         "hindered": [sorted(nodes) for nodes in view.hindered],
         "file": view.config_id,
         "lacking": sorted(view.lacking),
+        "departures": [sorted(view.departures.waiting), sorted(view.departures.drained)],
     }
 
 
@@ -193,6 +194,7 @@ def _decode_view(data: dict[str, Any]) -> View:
         hindered=tuple(frozenset(map(NodeId, nodes)) for nodes in data["hindered"]),
         config_id=ConfigId(data["file"]),
         lacking=frozenset(map(NodeId, data["lacking"])),
+        departures=Departures(*(frozenset(map(NodeId, nodes)) for nodes in data.get("departures", ()))),
     )
 
 

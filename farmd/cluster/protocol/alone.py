@@ -138,7 +138,7 @@ def _serve_all(state: State, now_ns: int, wishes: Wishes) -> None:
     config_id = _config_id(state)
     known = config_id in state.configs
     before = recast(state, config_id, wishes.weights) if known else replace(state.view, weights=wishes.weights)
-    view = successor(before, ballot, members, drained=wishes.drained)
+    view = successor(replace(before, departures=wishes.departures), ballot, members, drained=wishes.drained)
     state.alone = False  # Otherwise `adopt` would report that serving alone has ended.
     adopt(state, now_ns, Propose(view, True, wishes.answered))
     state.alone = True

@@ -20,11 +20,21 @@ from dataclasses import dataclass, replace
 from farmd.cluster.protocol.commands import EventType, Send
 from farmd.cluster.protocol.fitness import Hindered
 from farmd.cluster.protocol.messages import Ask
-from farmd.cluster.protocol.requests import PROMPT_NS, Drain, Leave, Ready, Request, RequestId, SetWeight, carried_out
+from farmd.cluster.protocol.requests import (
+    PROMPT_NS,
+    Depart,
+    Drain,
+    Leave,
+    Ready,
+    Request,
+    RequestId,
+    SetWeight,
+    carried_out,
+)
 from farmd.cluster.protocol.settings import FAR_NS
 from farmd.cluster.protocol.state import State
 from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.view import NO_DEPARTURES, Departures, View
 
 REQUEST_LIFE_NS = 10_000_000_000
 """A request that no view has carried out by then is given up. A person's request waits while no node leads."""
@@ -43,13 +53,25 @@ class Wishes:
     answered: tuple[RequestId, ...]
     """See `Propose.answered`."""
     hindered: Hindered = ()
+    departures: Departures = NO_DEPARTURES
     is_asked: bool = False
     """`answered` has a request that the adopted view has not carried out."""
 
     def differ(self, view: View) -> bool:
         """`view` does not say all this yet."""
         said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
-        return not said or self.is_asked
+        return not said or self.departures != view.departures or self.is_asked
+
+    def among(self, nodes: frozenset[NodeId]) -> Wishes:
+        """Without the drains and departures of other servers than `nodes`."""
+        departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
+        return replace(self, drained=self.drained & nodes, departures=departures)
+
+
+def as_it_is(state: State) -> Wishes:
+    """The wishes that the adopted view fulfils."""
+    view = state.view
+    return Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered, view.departures)
 
 
 def describe(state: State, node: NodeId, request: Request) -> str:
@@ -59,6 +81,8 @@ def describe(state: State, node: NodeId, request: Request) -> str:
             return f"drain {state.name(target)}"
         case Ready(target):
             return f"take {state.name(target)} back from draining"
+        case Depart(target, is_wanted):
+            return f"{'prepare' if is_wanted else 'cancel'} the leave of {state.name(target)}"
         case SetWeight(target, weight, group):
             return f"set the weight of {state.name(target)} to {weight}{state.settings.in_group(group)}"
         case Leave():
@@ -88,7 +112,7 @@ def _is_sensible(state: State, ask: Ask) -> bool:
     match ask.request:
         case SetWeight(node, _, group):
             return node in state.settings.nodes and (group is None or group < len(state.view.weights))
-        case Drain(node) | Ready(node):
+        case Drain(node) | Ready(node) | Depart(node):
             return node in state.settings.nodes
         case Leave():
             return ask.id.node in state.settings.everyone
@@ -96,7 +120,7 @@ def _is_sensible(state: State, ask: Ask) -> bool:
 
 def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wishes:
     """What `view`, which has `answered` these requests, becomes when `asks` are applied in order."""
-    drained: set[NodeId] = set(view.drained)
+    drained, waiting = set(view.drained_by_order), set(view.departures.waiting)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
     last = _by_node(answered)
@@ -107,15 +131,36 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wi
                 drained.add(node)
             case Ready(node):
                 drained.discard(node)
+                waiting.discard(node)
+            case Depart(node, is_wanted):
+                waiting = waiting | {node} if is_wanted else waiting - {node}
             case SetWeight(node, weight, group):
                 for table in weights if group is None else weights[group : group + 1]:
                     table[node] = weight
             case Leave(ready):
                 leaving.add(ask.id.node)
+                waiting.discard(ask.id.node)
                 if ready:
                     drained.discard(ask.id.node)
     tables = tuple(bytes(table) for table in weights)
-    return Wishes(frozenset(drained), tables, frozenset(leaving), tuple(last.values()), view.hindered, bool(asks))
+    to_drain = _spare_the_last(view, tables, view.members - leaving - drained, frozenset(waiting - drained))
+    departures = Departures(frozenset(waiting), to_drain)
+    answered = tuple(last.values())
+    return Wishes(to_drain | drained, tables, frozenset(leaving), answered, view.hindered, departures, bool(asks))
+
+
+def _spare_the_last(
+    view: View, tables: Iterable[bytes], undrained: frozenset[NodeId], to_drain: frozenset[NodeId]
+) -> frozenset[NodeId]:
+    """`to_drain` without one node of each group that no other member would serve. A node that still serves goes on.
+
+    A group with only one weight is served by a drained node too (`View`), and the drain makes its application move.
+    """
+    for table in tables:
+        able = {node for node in undrained if table[node]}
+        if able and able <= to_drain and sum(map(bool, table)) > 1:
+            to_drain -= {max(able - view.drained or able)}
+    return to_drain
 
 
 class Inbox:
@@ -132,8 +177,8 @@ class Inbox:
     def wishes(self, state: State, now_ns: int) -> Wishes:
         """What the next view should say. Requests that are old, or that a started view has answered, are dropped."""
         view = state.view
-        if not self._asks:
-            return Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered)
+        if not self._asks and not view.departures.waiting:
+            return as_it_is(state)
         done = _by_node(state.answered if state.started else ())
         self._asks = {
             key: (at_ns, ask)
@@ -176,6 +221,8 @@ def _takes_back(new: Request, old: Request) -> bool:
     """Whether `new` replaces `old`. `old` may wait for a majority for hours, and must not undo `new` then."""
     match new, old:
         case ((Drain(node) | Ready(node)), (Drain(other) | Ready(other))):
+            return node == other
+        case ((Depart(node) | Ready(node)), Depart(other)):
             return node == other
         case SetWeight(node, _, group), SetWeight(other, _, before):
             return node == other and group in (None, before)

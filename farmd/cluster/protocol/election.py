@@ -342,7 +342,7 @@ class Election:
         if not state.has_roll(roll):
             state.remember(roll)
             return
-        before = replace(recast(state, plan.config_id, wishes.weights), roll=roll)
+        before = replace(recast(state, plan.config_id, wishes.weights), roll=roll, departures=wishes.departures)
         view = successor(
             before,
             self._ballot,

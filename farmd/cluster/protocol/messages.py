@@ -32,12 +32,12 @@ from farmd.cluster.protocol.binary import (
     pack_ballot,
     pack_roll,
 )
-from farmd.cluster.protocol.requests import Drain, Leave, Ready, Request, RequestId, SetWeight
+from farmd.cluster.protocol.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
 from farmd.model.buckets import BUCKETS, NOBODY
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
 from farmd.model.rules import MAX_GROUPS
-from farmd.model.view import Ballot, ConfigId, Roll, View
+from farmd.model.view import Ballot, ConfigId, Departures, Roll, View
 
 # ---- messages ------------------------------------------------------------------------------------
 
@@ -208,7 +208,7 @@ _VIEW = struct.Struct(">BQQB")
 _MAC_BYTES, _MAX_MACS = 6, 8
 _NO_GROUP = 255
 _BOOLS = b"\x00\x01"
-_MAX_REQUESTS = 64
+_MAX_REQUESTS = 2 * MAX_NODES
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
     "remembers",
@@ -284,8 +284,10 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
 
 def _propose(message: Propose) -> bytes:
     view = message.view
-    head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(message.answered))
-    answered = (_REQUEST_ID.pack(one.node, one.boot, one.number) for one in message.answered)
+    # Older releases refuse bytes behind the deflated part. So each departure travels as a request of no engine.
+    departures = (RequestId(node, _UNKNOWN, node in view.departures.drained) for node in view.departures.waiting)
+    answered = [_REQUEST_ID.pack(one.node, one.boot, one.number) for one in (*message.answered, *sorted(departures))]
+    head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(answered))
     idle = view.hindered or (frozenset(),) * len(view.weights)
     each = zip(view.weights, view.owners, idle, strict=True)
     groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in each)
@@ -298,7 +300,9 @@ def _read_propose(reader: Reader) -> Propose:
     started, members, drained, count = reader.take(_VIEW)
     if count > _MAX_REQUESTS:
         raise WireError(f"{count} requests in one view")
-    answered = tuple(_request_id(reader) for _ in range(count))
+    requests = [_request_id(reader) for _ in range(count)]
+    is_drained = {one.node: one.number for one in requests if one.boot == _UNKNOWN}
+    departures = Departures(frozenset(is_drained), frozenset(filter(is_drained.get, is_drained)))
     config_id, lacking, lease_ns, roll = ConfigId(reader.number()), reader.number(), reader.number(), reader.roll()
     groups = packing.inflate(reader.rest(), MAX_NODES + BUCKETS + NUMBER.size)
     weights = tuple(group[:MAX_NODES] for group in groups)
@@ -307,10 +311,10 @@ def _read_propose(reader: Reader) -> Propose:
     view = View(
         ballot, nodes_of(members), nodes_of(drained), weights, owners, config_id, roll, nodes_of(lacking), lease_ns
     )
-    view = replace(view, hindered=hindered if any(hindered) else ())
+    view = replace(view, hindered=hindered if any(hindered) else (), departures=departures)
     if any(set(group) - view.members - {NOBODY} for group in owners):
         raise WireError("buckets owned by nodes that are not members")
-    return Propose(view, flag_of(started), answered)
+    return Propose(view, flag_of(started), tuple(one for one in requests if one.boot != _UNKNOWN))
 
 
 def _read_macs(reader: Reader) -> Macs:
@@ -330,6 +334,8 @@ def _ask(message: Ask) -> bytes:
     node = 0 if isinstance(request, Leave) else request.node
     weight, group = (request.weight, request.group) if isinstance(request, SetWeight) else (0, None)
     weight = int(request.ready) if isinstance(request, Leave) else weight
+    if isinstance(request, Depart):  # An older release passes over the weight, and so reads a drain or its end.
+        request, weight = Drain(request.node) if request.is_wanted else Ready(request.node), 1
     kind = _REQUEST_KINDS.index(type(request))
     body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group)
     return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body + _AFTER.pack(message.after)
@@ -346,6 +352,8 @@ def _read_ask(reader: Reader) -> Ask:
         return Ask(asked, Leave(flag_of(weight)), after)
     if wanted is SetWeight:
         return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group), after)
+    if weight:
+        return Ask(asked, Depart(node_of(node), wanted is Drain), after)
     return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from farmd.cluster.protocol.asking import Wishes
+from farmd.cluster.protocol.asking import Wishes, as_it_is
 from farmd.cluster.protocol.fitness import Hindered, hindered, told
 from farmd.cluster.protocol.messages import PreVoteReply
 from farmd.cluster.protocol.settings import FAR_NS, NEVER_NS
@@ -68,8 +68,8 @@ def next_view(state: State, now_ns: int, wishes: Wishes, poll: Poll | None) -> N
     config_id = _config_id(state, now_ns, stay)
     stay &= state.configs[config_id].nodes
     # Forget the drain of a server that was removed, so that it is not drained when it is added again.
-    if wishes.drained:
-        wishes = replace(wishes, drained=wishes.drained & state.configs[config_id].nodes)
+    if wishes.drained or wishes.departures.waiting:
+        wishes = wishes.among(state.configs[config_id].nodes)
     joiners = _joiners(state, now_ns, stay, config_id, poll) - wishes.leaving
     lacking = frozenset(node for node in stay if _lacks(state, node, config_id))
     members = stay | joiners
@@ -145,8 +145,7 @@ def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[Nod
 def unchanged(state: State) -> NextView:
     """The adopted view as it is."""
     view = state.view
-    wishes = Wishes(view.drained, view.weights, frozenset(), state.answered, view.hindered)
-    return NextView(view.members, wishes, NEVER_NS, view.config_id, view.lacking)
+    return NextView(view.members, as_it_is(state), NEVER_NS, view.config_id, view.lacking)
 
 
 def ahead(state: State, now_ns: int) -> bool:

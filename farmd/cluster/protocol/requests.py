@@ -21,9 +21,17 @@ class Drain:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """Take `node` back from draining."""
+    """End the drain of `node`, and its departure."""
 
     node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Depart:
+    """`node` waits to leave, or no longer does. The view drains a waiting node while another node serves."""
+
+    node: NodeId
+    is_wanted: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +45,15 @@ class SetWeight:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Take the asking node out of the farm. `ready`: also end its drain, which only prepared the leaving."""
+    """Take the asking node out of the farm, and end its departure.
+
+    `ready`: also end its drain. Earlier releases know no departures, and prepare the leaving with a drain.
+    """
 
     ready: bool = False
 
 
-Request = Drain | Ready | SetWeight | Leave
+Request = Drain | Ready | Depart | SetWeight | Leave
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -60,7 +71,11 @@ def carried_out(view: View, node: NodeId, request: Request) -> bool:
         case Drain(target):
             return target in view.drained
         case Ready(target):
-            return target not in view.drained
+            return target not in view.drained | view.departures.waiting
+        case Depart(target, is_wanted) if is_wanted:  # A proposer of an earlier release makes a drain of it.
+            return target in view.departures.waiting | view.drained
+        case Depart(target):
+            return target not in view.departures.waiting
         case SetWeight(target, weight, None):
             return all(table[target] == weight for table in view.weights)
         case SetWeight(target, weight, group):
