@@ -8,7 +8,6 @@ one), shape (`farmshape`), meaning (`farmcheck`). Places are looked up only when
 from __future__ import annotations
 
 import os
-import tomllib
 from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import sha256
@@ -19,7 +18,7 @@ from farmd.base.errors import ConfigError
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farmconfig import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig
 from farmd.config.module import ModuleConfig
-from farmd.config.tomltext import config_error, read_text
+from farmd.config.tomltext import config_error, read_text, tables
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import Address, Group, Rule
 
@@ -84,10 +83,10 @@ def without_farm(path: FilePath) -> ServerConfig | None:
     text = ""
     if path != DEFAULT_CONFIG or path.exists():
         try:
-            text = path.read_text()
-            if tomllib.loads(text).keys() != {"node"}:
+            text = read_text(path)
+            if tables(text, path).keys() != {"node"}:
                 return None
-        except (OSError, ValueError):
+        except ConfigError:
             return None
     from farmd.config.farmshape import ServerFile
     from farmd.config.shapemistakes import read_shape

@@ -40,7 +40,7 @@ def read_text(path: FilePath, missing: str = "Write one, or name another with --
         raise ConfigError((Problem(str(path), line, column, cause, "Save the file as UTF-8."),)) from None
 
 
-def tables(text: str, path: FilePath) -> dict[str, Any]:
+def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
     """`text` as TOML. Raises ConfigError with the place of the first mistake."""
     try:
         return tomllib.loads(text)

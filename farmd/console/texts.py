@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 
 from farmd.base.clock import utc_text
+from farmd.config.tomltext import read_text, tables
 
 _FILE = Path(__file__).with_name("texts.toml")
 _FEW = 3
@@ -16,8 +16,8 @@ _FEW = 3
 
 
 def _read() -> Mapping[str, str]:
-    tables = tomllib.loads(_FILE.read_text())
-    return {f"{table}.{name}": text for table, texts in tables.items() for name, text in texts.items()}
+    found = tables(read_text(_FILE), _FILE)
+    return {f"{table}.{name}": text for table, texts in found.items() for name, text in texts.items()}
 
 
 TEXTS = _read()

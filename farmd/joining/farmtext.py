@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import json
 import re
-import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 from farmd.base.errors import NotFound
 from farmd.config.farmconfig import Delivery
+from farmd.config.tomltext import tables
 from farmd.model.rules import Address
 
 _ADDRESSES = re.compile(r"(?ms)^addresses\s*=\s*\[.*?\]")
@@ -67,7 +67,7 @@ affinity = "client-ip"             # a client's connections go to one server; "c
 
 def has_member(text: str, name: str) -> bool:
     """Whether this farm.toml names that server."""
-    return any(member["name"] == name for member in tomllib.loads(text).get("member", ()))
+    return any(member["name"] == name for member in tables(text).get("member", ()))
 
 
 def with_member(text: str, member: NewMember) -> str:
@@ -90,7 +90,7 @@ def without_weight(text: str, name: str) -> str:
 
 
 def _without_voter(name: str, found: re.Match[str]) -> str:
-    names = tomllib.loads(found[0])["voters"]
+    names = tables(found[0])["voters"]
     if name not in names:
         return found[0]
     rest = ", ".join(json.dumps(one) for one in names if one != name)
@@ -121,11 +121,11 @@ def gone(text: str, now: str) -> set[str]:
 
 def _members(text: str) -> dict[str, str]:
     """The tables of all members, by name."""
-    return {str(tomllib.loads(table)["member"][0].get("name")): table for table in _MEMBER.findall(text)}
+    return {str(tables(table)["member"][0].get("name")): table for table in _MEMBER.findall(text)}
 
 
 def _place(table: str) -> tuple[object, object]:
-    member = tomllib.loads(table)["member"][0]
+    member = tables(table)["member"][0]
     return member.get("number"), member.get("addresses")
 
 
@@ -167,7 +167,7 @@ def _with_profile(text: str) -> str:
 def _change_member(text: str, name: str, change: Callable[[str], str]) -> str:
     """NotFound without such a member."""
     for found in _MEMBER.finditer(text):
-        if tomllib.loads(found[0])["member"][0].get("name") == name:
+        if tables(found[0])["member"][0].get("name") == name:
             table, rest = change(found[0]), text[found.end() :]
             return (text[: found.start()] + table + (rest if table else rest.lstrip("\n"))).rstrip() + "\n"
     raise NotFound(f"node {name}", "farm.toml has no such member", "See `farmctl status`")

@@ -7,7 +7,6 @@ import asyncio
 import hashlib
 import json
 import re
-import tomllib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -21,6 +20,7 @@ from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
 from farmd.config.module import MIRROR_PORT, ModuleMode
+from farmd.config.tomltext import read_text, tables
 from farmd.host import datafolders, systemd
 from farmd.host.cgroups import group_of, mount
 from farmd.host.listeners import listeners
@@ -334,7 +334,7 @@ def _render(
 
 
 def _read(path: Path) -> ReadyModule:
-    data = tomllib.loads(path.read_text())
+    data = tables(read_text(path), path)
     return ReadyModule(
         name=path.stem,
         title=data["title"],

@@ -8,7 +8,6 @@ before the next is made. The last revision also brings a new authority.
 from __future__ import annotations
 
 import secrets
-import tomllib
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from enum import StrEnum
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from farmd.base.errors import Refused
 from farmd.config.keyring import KEY_BYTES, MAX_KEY_ID, KeyRing
+from farmd.config.tomltext import tables
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, ClusterFiles
 
 
@@ -56,7 +56,7 @@ def former_members(earlier: Iterable[ClusterFiles], now: ClusterFiles) -> list[s
 
 
 def _members(files: ClusterFiles) -> dict[int, str]:
-    return {member["number"]: member["name"] for member in tomllib.loads(files.farm_toml).get("member", ())}
+    return {member["number"]: member["name"] for member in tables(files.farm_toml).get("member", ())}
 
 
 def _keys(files: ClusterFiles) -> set[bytes]:

@@ -79,6 +79,9 @@ UNCALLED = {
 }
 """Public functions without a caller in the product, and why they are there."""
 
+ONLY_IN = {"tomllib": "farmd/config/tomltext.py", "uvicorn": "farmd/base/httpd.py"}
+"""Libraries that only one module may import: there is one reader of configuration, and one HTTP server."""
+
 TABLE = "TRANSITIONS"
 """How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
 NO_ROOM = {"README.md", "failures.md"}
@@ -184,6 +187,13 @@ def test_rooms_import_only_what_the_house_allows() -> None:
                 wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")
 
     assert wrong == []
+
+
+@pytest.mark.parametrize("library", ONLY_IN)
+def test_only_one_module_imports(library: str) -> None:
+    users = {_shown(path) for path in PACKAGE for module, _ in _imports(path) if module.split(".")[0] == library}
+
+    assert users == {ONLY_IN[library]}
 
 
 def test_every_room_is_in_the_plan() -> None:
