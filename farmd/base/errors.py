@@ -141,6 +141,12 @@ def reason(error: object) -> str:
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
+def reason_and_file(error: object) -> str:
+    """As `reason`, for a message that does not name the file itself: `/srv/db: Permission denied`."""
+    file = getattr(error, "filename", None)
+    return f"{os.fsdecode(file)}: {reason(error)}" if isinstance(file, str | bytes | os.PathLike) else reason(error)
+
+
 @contextmanager
 def writing(what: object, next_step: str) -> Iterator[None]:
     """An OSError in this block becomes a FarmError: `what` cannot be written."""

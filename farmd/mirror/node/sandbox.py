@@ -5,8 +5,8 @@
 clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
 All else is read-only. There is no network but the loopback. When the script ends, all that it started is killed.
 
-A `Sandbox` as JSON comes on standard input; `{"status": 0, "seconds": 1.2}` goes out. The script writes to standard
-error.
+The request comes on standard input, and its answer goes to standard output, both as lines of `farmd.base.lineformat`.
+The script writes to standard error.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base import libc
+from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.lineformat import Message, answer_line
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernelmounts import bind, remount
 
@@ -50,14 +52,24 @@ class Sandbox:
 
 
 def main() -> None:
+    """Answer the one request."""
+    request = json.load(sys.stdin)
+    sys.stdout.buffer.write(answer_line(request["n"], _answer(Sandbox(**request["sandbox"]))))
+
+
+def _answer(sandbox: Sandbox) -> Message | FarmError:
     """Set up the sandbox's mounts and loopback, and run the script."""
-    sandbox = Sandbox(**json.load(sys.stdin))
-    _furnish(sandbox)
     script = Path("/tmp/trial")
-    script.write_text(sandbox.script)
-    script.chmod(0o755)
-    status, seconds = _run(sandbox, script)
-    json.dump({"status": status, "seconds": round(seconds, 2)}, sys.stdout)
+    try:
+        _furnish(sandbox)
+        script.write_text(sandbox.script)
+        script.chmod(0o755)
+        status, seconds = _run(sandbox, script)
+    except FarmError as error:
+        return error
+    except OSError as error:
+        return KernelError("the sandbox cannot run the script", reason_and_file(error), "Mend that, then try again")
+    return {"status": status, "seconds": round(seconds, 2)}
 
 
 def _furnish(sandbox: Sandbox) -> None:

@@ -27,9 +27,10 @@ from typing import Any
 
 from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped
 from farmd.base.line import Line
+from farmd.base.lineformat import opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
@@ -69,7 +70,9 @@ def main() -> None:
         try:
             result = _try(folder, config, json.loads(running.read_text()))
         except (FarmError, OSError) as error:
-            result["said"] = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else str(error)
+            result["said"] = (
+                f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else reason_and_file(error)
+            )
         _throw_away(config)
     if running.exists():
         replace_file(folder / TRIAL_RESULT, json.dumps({"at": utc_text(), **result}).encode())
@@ -87,10 +90,12 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
     with log.open("wb") as output, ExitStack() as devices:
         places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
         sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places)
-        question = json.dumps(asdict(sandbox)).encode()
-        ended = subprocess.run(_ROOM, input=question, stdout=subprocess.PIPE, stderr=output, check=False)
+        request = request_line("run", 1, {"sandbox": asdict(sandbox)})
+        ended = subprocess.run(_ROOM, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
-    told = json.loads(ended.stdout) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
+    told = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
+    if isinstance(told, FarmError):
+        raise told
     said = words[-1].strip()[:_MOST_WORDS]
     return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "held_ms": paused_ms}
 
