@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
 from farmd.base import tls
-from farmd.base.errors import FarmError, NotPermitted, PeerError
+from farmd.base.errors import FarmError, NotPermitted, PeerError, reason
 from farmd.base.httpcall import exchange
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text, tables
@@ -127,7 +127,7 @@ async def _ask(method: str, url: str, headers: Mapping[str, str], body: bytes = 
             answer = await exchange(connection, method, target, {"Host": parts.netloc, **headers}, body)
         found = json.loads(answer.body)
     except (OSError, ValueError) as error:  # TimeoutError is an OSError.
-        cause = f"it does not answer as a provider does: {str(error) or 'no answer'}"
+        cause = f"it does not answer as a provider does: {reason(error, 'no answer')}"
         raise PeerError(host, cause, "Try again") from error
     if answer.status != 200 or not isinstance(found, dict):
         said = found.get("error_description") or found.get("error") if isinstance(found, dict) else ""

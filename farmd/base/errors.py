@@ -132,13 +132,13 @@ class ConfigError(FarmError):
         return "\n".join(str(problem) for problem in self.problems)
 
 
-def reason(error: object) -> str:
+def reason(error: object, without_words: str = "") -> str:
     """Why something failed, in the system's words if it has any. Those of asyncio are none: they name an address that
     is known, or the failures at all addresses of a name.
     """
     if connecting := re.search(r"\[Errno (\d+)\] Connect call failed", str(error)):
         return os.strerror(int(connecting[1]))
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return getattr(error, "strerror", None) or str(error) or without_words or type(error).__name__
 
 
 def reason_and_file(error: object) -> str:

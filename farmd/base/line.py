@@ -22,7 +22,7 @@ from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, reason_and_file
 from farmd.base.lineformat import Message, answer_line, event_line, opened, request_line
 
 LINE_LIMIT = 4 << 20
@@ -253,5 +253,5 @@ class LineServer:
         except FarmError as error:
             message = error
         except OSError as error:  # Without an answer the caller would wait in vain.
-            message = KernelError("an order", str(error), "Mend that, then try again")
+            message = KernelError("an order", reason_and_file(error), "Mend that, then try again")
         writer.write(answer_line(number, message))

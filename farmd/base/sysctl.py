@@ -17,7 +17,9 @@ def read(name: str) -> int | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError) as error:
-        raise KernelError(spoken(name), f"it cannot be read: {error}", "Check that /proc is mounted.") from error
+        raise KernelError(
+            spoken(name), f"it cannot be read: {reason(error)}", "Check that /proc is mounted."
+        ) from error
 
 
 def write(name: str, value: int) -> None:

@@ -36,7 +36,7 @@ def load_package(folder: Path) -> SafeModule:
     try:
         data = path.read_bytes()[: MAX_BYTES + 1]
     except OSError as error:
-        raise ConfigError.of_file(path, f"it cannot be read: {error}", "Add the package again.") from error
+        raise ConfigError.of_file(path, f"it cannot be read: {reason(error)}", "Add the package again.") from error
     return parse_userconfig(_text(data), path, folder, read_macros(folder))
 
 
@@ -46,7 +46,7 @@ def read_macros(folder: Path) -> dict[str, str]:
     try:
         macros = dict(json.loads(path.read_text())) if path.exists() else {}
     except (OSError, ValueError, TypeError, RecursionError) as error:
-        raise ConfigError.of_file(path, f"it cannot be read: {error}", "Add the package again.") from error
+        raise ConfigError.of_file(path, f"it cannot be read: {reason(error)}", "Add the package again.") from error
     return {str(name): str(value) for name, value in macros.items()}
 
 

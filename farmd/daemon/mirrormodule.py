@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
 from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
@@ -400,7 +400,7 @@ class MirrorModule:
             await self._keeper.clear()
             await self._mirrors.keep(self._mirror)
         except (FarmError, OSError) as error:
-            trouble = f"its mirror does not start: {error}"
+            trouble = f"its mirror does not start: {reason_and_file(error)}"
         if trouble and trouble != self._trouble:
             self._tell("module.failed", trouble)
         self._trouble = trouble

@@ -18,7 +18,7 @@ from farmd.access.accounts import Accounts
 from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.durable import replace_file
-from farmd.base.errors import BadRequest, FarmError, NotPermitted, writing
+from farmd.base.errors import BadRequest, FarmError, NotPermitted, reason, writing
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.part import ApiPath, Part, TellEvent
@@ -64,7 +64,7 @@ class People(Part):
             ValueError,
             BadRequest,
         ) as error:  # The node still serves clients, and fetches the list from a peer.
-            self._tell("users.unreadable", f"{self._file} cannot be read: {error}")
+            self._tell("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
 
     async def run(self) -> None:
         """Ask a random peer now and then for changes that this node has missed."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.knock import refusal
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
@@ -131,7 +131,7 @@ class Registers(Part):
                 await voters.close()
         except (FarmError, OSError) as error:
             text = "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk"
-            self._say("copy", f"{text}: {error}")
+            self._say("copy", f"{text}: {reason_and_file(error)}")
             return False
         self._say("copy", "")
         return True

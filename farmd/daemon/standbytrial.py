@@ -15,7 +15,7 @@ from pathlib import Path
 
 from farmd.base.clock import seconds_until
 from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
@@ -84,7 +84,8 @@ class StandbyTrial:
                     if self._keeper.standing == _STANDBY:
                         self.begin()
                 except (FarmError, OSError) as error:
-                    self._tell(FAILED, f"cannot be tried on its standby: {error}", str(error))
+                    why = reason_and_file(error)
+                    self._tell(FAILED, f"cannot be tried on its standby: {why}", why)
 
     async def _finish(self) -> None:
         """Until it has ended. If it was killed, the next start only throws its clone away."""

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, TimedOut, writing
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, TimedOut, reason, writing
 from farmd.base.line import Line
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import is_set_within
@@ -159,12 +159,12 @@ class EngineSupervisor:
             await asyncio.to_thread(self._configs.store.write_roll, text)
         except OSError as error:
             if self._configs.store.roll() is not None:
-                cause = f"the new list of voters cannot be written, so this node keeps the old one: {error}"
+                cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
                 self._tell("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)
                 return
             # No older roll is on disk, so a restart would begin as this start did. Serving matters more than saving.
-            self._tell("voters.not-kept", f"the list of voters is kept in memory only: {error}")
+            self._tell("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
         await self.ask("written", roll=text)
 
     async def go_on_alone(self) -> None:

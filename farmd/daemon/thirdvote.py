@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import BadRequest, FarmError, PeerError, Refused
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
 from farmd.base.waiting import is_set_within
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.cluster.protocol.thirdvote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
@@ -72,7 +72,7 @@ class VoteKeeper(Part):
             store = open_store(self._config.third_vote, credentials)
             self._marks = await asyncio.to_thread(Marks.read, self._config)
         except (BadRequest, OSError) as error:
-            self._trouble = str(error)
+            self._trouble = reason_and_file(error)
             raise
         while True:
             with suppress(FarmError):  # No engine runs now.

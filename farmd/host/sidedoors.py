@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Mapping, Set
 from typing import Any
 
+from farmd.base.errors import reason_and_file
 from farmd.config.farmconfig import FarmConfig
 from farmd.host.addresses import places
 from farmd.host.interfaces import ethernet
@@ -59,5 +60,5 @@ def _nft(text: str) -> str:
     try:
         done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=_WITHIN_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        return str(error)
+        return reason_and_file(error)
     return " ".join(done.stderr.split()) if done.returncode else ""

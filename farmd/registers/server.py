@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.accepting import BACKLOG, Acceptor
-from farmd.base.errors import BadRequest, FarmError, reason
+from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
 from farmd.mirror.connection.keys import Keys, check_name, node_name
@@ -73,7 +73,7 @@ class RegisterServer:
                 except TimeoutError:
                     break
                 except (ValueError, LookupError, TypeError, RecursionError, OSError, FarmError) as error:
-                    answer = {"error": str(error)}
+                    answer = {"error": reason_and_file(error)}
                 writer.write(json.dumps(answer).encode() + b"\n")
                 async with asyncio.timeout(TIMEOUT_S):
                     await writer.drain()
@@ -156,7 +156,7 @@ def main() -> None:
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(address(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))
     except (FarmError, OSError) as error:
-        sys.exit(f"registers: {error}")
+        sys.exit(f"registers: {reason_and_file(error)}")
 
 
 if __name__ == "__main__":

@@ -122,6 +122,9 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         told = result(nodes.two, tidy(nodes.two))
         assert (told["good"], told["said"]) == (False, "the trial was interrupted")
 
+        told = result(nodes.two, want(nodes.two, "no first line with #!"))
+        assert told["said"] == "the sandbox cannot run the script: /tmp/trial: Exec format error"
+
         # A primary is not tried.
         assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]
 

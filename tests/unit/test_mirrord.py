@@ -26,7 +26,7 @@ from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, check, load, save
 from farmd.daemon.mirrormodule import keys_of
 from farmd.mirror.connection.keys import WITNESS, Keys, make, make_from_farm, node_name
-from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node import disk
 from farmd.mirror.node.arbiters import OperatorArbiter, StoreArbiter
@@ -492,3 +492,12 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
     assert "key" not in told
     peer.trouble = "the peer closed the connection"
     assert asyncio.run(call_and_die()) == "the peer closed the connection"
+
+
+def test_a_peer_that_does_not_run_is_reported_in_words() -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        peer = MirrorPeer(_config(peer=f"127.0.0.1:{closed.getsockname()[1]}"), None, lambda _: None)
+        with pytest.raises(PeerError) as caught:
+            asyncio.run(peer.call(ConnectionKind.CONTROL, 0))
+    assert caught.value.cause == "it cannot be reached (Connection refused)"

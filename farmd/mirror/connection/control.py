@@ -9,6 +9,7 @@ import json
 import struct
 from collections.abc import Callable
 
+from farmd.base.errors import reason
 from farmd.base.lineformat import Message
 
 _LENGTH = struct.Struct("<I")
@@ -52,7 +53,7 @@ class Control:
         except asyncio.IncompleteReadError:
             self.lost = self.lost or "the peer closed the connection"
         except Exception as error:  # A hostile message may raise anything, and this node must go on connecting.
-            self.lost = self.lost or f"the connection broke ({error})"
+            self.lost = self.lost or f"the connection broke ({reason(error)})"
         finally:
             beat.cancel()
             self.close(self.lost or "closed")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from farmd.base.certificates import certificate
 from farmd.base.durable import sync_tree
-from farmd.base.errors import BadRequest, PeerError, Refused
+from farmd.base.errors import BadRequest, PeerError, Refused, reason
 from farmd.base.tls import mutual
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class Keys:
         try:
             self.client()
         except OSError as error:
-            cause = f"it does not fit {CERTIFICATE} ({error})"
+            cause = f"it does not fit {CERTIFICATE} ({reason(error)})"
             raise BadRequest(str(self.folder / KEY), cause, _COPY_AGAIN) from error
         if not self._is_signed():
             raise BadRequest(str(self.folder / AUTHORITY), f"it has not signed {CERTIFICATE}", _COPY_AGAIN)

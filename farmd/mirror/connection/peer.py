@@ -17,7 +17,7 @@ from collections.abc import Callable
 from enum import IntEnum
 
 from farmd.base.accepting import Acceptor
-from farmd.base.errors import PeerError
+from farmd.base.errors import PeerError, reason
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig, address
@@ -144,7 +144,7 @@ class MirrorPeer:
                 step = "See that both nodes have keys from the same run of `farmctl mirror keygen`"
                 self.trouble = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
-                cause = f"it does not take this node's connection ({str(error) or 'it does not say why'})"
+                cause = f"it does not take this node's connection ({reason(error, 'it does not say why')})"
                 self.trouble = f"peer {self.config.peer}: {cause}. See `farmctl mirror status` there"
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
@@ -163,7 +163,7 @@ class MirrorPeer:
                 await loop.sock_sendall(sock, _GREETING.pack(_MAGIC, kind, self.config.node, self._mirror, token))
         except (OSError, TimeoutError) as error:
             sock.close()
-            cause = f"it cannot be reached ({str(error) or 'timed out'})"
+            cause = f"it cannot be reached ({reason(error, 'timed out')})"
             step = "See that it runs, and that no firewall is between"
             raise PeerError(f"peer {self.config.peer}", cause, step) from error
         return sock
@@ -209,7 +209,7 @@ class MirrorPeer:
             else:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
-            why = "it was silent" if isinstance(error, TimeoutError) else str(error)
+            why = "it was silent" if isinstance(error, TimeoutError) else str(error) and reason(error)
             # An error without a text means that the caller broke off. An earlier reason says more, so keep it.
             if why or not self.trouble:
                 self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"

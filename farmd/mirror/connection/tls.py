@@ -10,7 +10,7 @@ import ssl
 import threading
 from collections.abc import Iterator
 
-from farmd.base.errors import PeerError
+from farmd.base.errors import PeerError, reason
 from farmd.mirror.connection.keys import Keys, check_name
 
 _CHUNK = 256 * 1024
@@ -46,7 +46,9 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
     try:
         tls = context.wrap_socket(sock, server_side=server, server_hostname=None if server else peer)
     except (OSError, ssl.SSLError) as error:
-        raise PeerError("the peer", f"the TLS handshake failed ({error})", "See that both nodes have keys") from error
+        raise PeerError(
+            "the peer", f"the TLS handshake failed ({reason(error)})", "See that both nodes have keys"
+        ) from error
     try:
         check_name(tls, peer)
     except PeerError:

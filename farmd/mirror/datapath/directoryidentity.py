@@ -19,7 +19,7 @@ from pathlib import Path
 from farmd.base import btrfs, libc
 from farmd.base.clock import utc_of_s
 from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError, Refused, reason
 from farmd.base.handles import scoped
 
 FILE = "directories"
@@ -92,7 +92,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
         return []  # the administrator has removed the file, as the error below advises
     except (OSError, ValueError, TypeError) as error:
         step = "Find out what happened to that disk; remove the file if the directory is the one that it always was"
-        raise FarmError(str(path), f"it cannot be read: {error}", step) from error
+        raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
 
 
 def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:

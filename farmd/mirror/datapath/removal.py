@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import FILE, MirrorConfig, load
 from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
@@ -54,7 +54,7 @@ def _give_back(config: MirrorConfig, folder: Path) -> bool:
         open_copies(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"{config.directory} {KEEPS_IMAGE}: {error}\n")
+        sys.stderr.write(f"{config.directory} {KEEPS_IMAGE}: {reason_and_file(error)}\n")
         return False
     return True
 
@@ -82,7 +82,7 @@ def main() -> int:
     try:
         return 0 if remove(Path(sys.argv[1]).resolve()) else 1
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"{error}\n")
+        sys.stderr.write(f"{reason_and_file(error)}\n")
         return 1
 
 

@@ -15,7 +15,7 @@ import signal
 import sys
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
 from farmd.mirror.node.addresses import AddressWatch
@@ -75,7 +75,7 @@ def main() -> int:
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(folder))
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"mirror: {error}\n")
+        sys.stderr.write(f"mirror: {reason_and_file(error)}\n")
         return 1
     return 0
 

@@ -28,7 +28,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, TimedOut, reason
+from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
@@ -258,7 +258,7 @@ class Agent:
         except (OSError, FarmError) as error:
             if not isinstance(error, FarmError):
                 error = FarmError("the arbiter", reason(error), "See that this server reaches it")
-            self.trouble, self._arbiter_trouble = str(error), error  # the core repeats the question
+            self.trouble, self._arbiter_trouble = reason_and_file(error), error  # the core repeats the question
         finally:
             self._asking.discard(command)
 
@@ -320,7 +320,7 @@ class Agent:
             self.trouble = ""
             self.post(on.ResyncSent(session))
         except (OSError, TimeoutError, FarmError) as error:
-            self.trouble = f"the resync failed: {error}"
+            self.trouble = f"the resync failed: {reason_and_file(error)}"
             _log.warning("%s", self.trouble)
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
@@ -335,7 +335,7 @@ class Agent:
             await asyncio.to_thread(self.journal.sync, self.files.root)
             self.post(on.Flushed(number))
         except OSError as error:
-            self.post(on.LocalFailure(f"the disk cannot be synced: {error}"))
+            self.post(on.LocalFailure(f"the disk cannot be synced: {reason_and_file(error)}"))
 
     async def _mark_everything(self) -> None:
         try:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.mirror.datapath.confine import start_in_pid_namespace
@@ -77,7 +77,7 @@ class ChildProcess:
         except FarmError as error:
             raise KernelError(error.subject, error.cause, error.next_step) from error
         except OSError as error:  # The kernel refuses to pass a descriptor.
-            raise KernelError(_NAME, f"{verb} failed: {error}", SEE_LOG) from error
+            raise KernelError(_NAME, f"{verb} failed: {reason(error)}", SEE_LOG) from error
 
     async def end(self) -> None:
         """End the child and wait until it is gone. After that it cannot write to the disk any more."""

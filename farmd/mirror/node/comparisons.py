@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError, TimedOut
+from farmd.base.errors import FarmError, KernelError, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_frozen, disk_errors
@@ -81,7 +81,7 @@ class Comparisons:
             job.result = await work
             job.state = "done"
         except (OSError, TimeoutError, FarmError) as error:
-            job.state, job.result = "failed", {"error": str(error)}
+            job.state, job.result = "failed", {"error": reason_and_file(error)}
         except asyncio.CancelledError:
             job.state, job.result = "failed", {"error": "the peer was lost"}
             raise

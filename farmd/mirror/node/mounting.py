@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError, KernelError, reason_and_file
 from farmd.base.handles import scoped
 from farmd.base.lineformat import Message
 from farmd.mirror.activitylog.inodepaths import names_of
@@ -185,7 +185,11 @@ class Mounting:
             ):
                 return {"type": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
         except (OSError, ValueError, FarmError) as error:
-            return {"type": "resync-failed", "text": str(error), "log_is_wrong": isinstance(error, LogWrong)}
+            return {
+                "type": "resync-failed",
+                "text": reason_and_file(error),
+                "log_is_wrong": isinstance(error, LogWrong),
+            }
         finally:
             self._link = None
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
 from farmd.base.handles import through
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
@@ -188,7 +188,7 @@ class PrimarySide:
                     text = f"{path} was unmounted by somebody while this node is primary; it is mounted again"
                     publish(PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             except (FarmError, OSError) as error:
-                self._post(LocalFailure(str(error)))
+                self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_covered(self) -> None:
         """Cover again what somebody uncovered. Raises Refused if programs still work in the backing directory.

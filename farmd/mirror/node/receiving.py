@@ -27,7 +27,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
 from farmd.base.lineformat import Message
 from farmd.mirror.connection.keys import Keys
@@ -112,7 +112,7 @@ class Receiving:
                 self._send({"type": "found", "token": order["token"], "findings": found})
             return passed | {"progress": asdict(counters), "more": checksum_pass.more}
         except (FarmError, OSError) as error:
-            return passed | {"error": str(error)}
+            return passed | {"error": reason_and_file(error)}
         finally:
             done.set()
             teller.join()
@@ -144,7 +144,7 @@ class Receiving:
                 LogResyncTarget(order["root"], link, tuple(order["excluded"])).run(bitmap)
             return passed
         except (FarmError, OSError) as error:
-            return passed | {"error": str(error)}
+            return passed | {"error": reason_and_file(error)}
         finally:
             connection.close()  # `stop` ends the resync through it
 

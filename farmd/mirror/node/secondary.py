@@ -28,7 +28,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.handles import scoped, through
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
@@ -274,7 +274,7 @@ class SecondarySide:
                 await begin()
             answer |= await outcome
         except (OSError, FarmError) as error:
-            answer["error"] = str(error)
+            answer["error"] = reason_and_file(error)
         finally:
             del self._outcomes[token]
             self.progress = None

@@ -30,7 +30,7 @@ from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath.beneath import UnlessGone, open_regular, sync_file_system
@@ -168,7 +168,7 @@ class CopySnapshot:
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
             self._remove()
-            self.lost = f"no snapshot of its last whole state could be made ({error})"
+            self.lost = f"no snapshot of its last whole state could be made ({reason_and_file(error)})"
 
     def _check(self) -> None:
         began = time.monotonic()
@@ -209,7 +209,7 @@ class CopySnapshot:
                 _clear_names(source, target)
                 share_tree(source, target, or_copy=True)
             except OSError as error:
-                cause = f"it cannot be restored from its snapshot ({error})"
+                cause = f"it cannot be restored from its snapshot ({reason_and_file(error)})"
                 raise FarmError(each.path, cause, "Mend that, then promote again: the snapshot is kept") from error
             _make_equal(source, target, each.exclude)
         self._refuse_if_damaged()  # somebody may have changed it while it was read
