@@ -45,10 +45,12 @@ class KeptProcess:
         on_event: Callable[[Message], None],
         tell: Callable[[str, str], None],
         next_step: str,
+        check: Callable[[], None] = lambda: None,
     ) -> None:
         """`name` is what people call it, `next_step` what they can do when it does not run.
 
-        `tell` gets `found`, `started`, `lost`, `hangs` or `failed`, and a sentence.
+        `tell` gets `found`, `started`, `lost`, `hangs` or `failed`, and a sentence. `check` runs before each start, and
+        raises FarmError if the process could not work.
         """
         self.trouble = ""
         """Why the process does not run although it is wanted."""
@@ -61,6 +63,7 @@ class KeptProcess:
         self._on_event = on_event
         self._tell = tell
         self._next_step = next_step
+        self._check = check
         self._line: Line | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._looking = asyncio.Lock()
@@ -113,6 +116,11 @@ class KeptProcess:
         async with self._starting:
             if (line := await self._look()) is not None:
                 return line
+            try:
+                self._check()
+            except FarmError as error:
+                cause = f"it did not start: {error.subject}: {error.cause}"
+                raise FarmError(self._name, cause, error.next_step) from error
             await self._launcher.start(self._program)
             see_log = self._launcher.see_log(self._program)
             with suppress(TimeoutError):

@@ -160,8 +160,7 @@ class Mirrors(Part):
     def _make(self, config: MirrorConfig) -> None:
         """Everything is checked before anything is written."""
         folder = self._folder / config.name
-        if config.keys:
-            Keys(Path(config.keys)).check(config.node)
+        _check_keys(config)
         if (folder / FILE).exists():
             save(folder, config)  # which refuses
         if (refused := clash(config, self._folder)) is not None:
@@ -359,8 +358,14 @@ class Mirrors(Part):
                     f"mirror.process.{kind}", text, about | {"cause": text.partition(";")[0]}
                 ),
                 f"Start it with `farmctl mirror start {name}`",
+                lambda: _check_keys(self._config(name)),
             )
         return self._processes[name]
+
+
+def _check_keys(config: MirrorConfig) -> None:
+    if config.keys:
+        Keys(Path(config.keys)).check(config.node)
 
 
 async def _found_here(config: MirrorConfig) -> MirrorConfig:

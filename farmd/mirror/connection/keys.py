@@ -38,8 +38,11 @@ class Keys:
 
     folder: Path
 
-    def check(self, node: int) -> Keys:
-        """Return these keys. Raises BadRequest if a file cannot be used, or the certificate is not node `node`'s."""
+    def check(self, node: int) -> None:
+        """Raises BadRequest if a file cannot be used, or the certificate is not node `node`'s.
+
+        Only farmd calls this. In an agent the import of `cryptography` would cost 50 ms at each start, and 11 MB.
+        """
         for path in (self.folder / name for name in (CERTIFICATE, KEY, AUTHORITY)):
             if cause := _unreadable(path):
                 step = f"The folder must be node-{node} of `farmctl mirror keygen`, with {', '.join(_FILES)} in it"
@@ -55,7 +58,6 @@ class Keys:
         if wanted not in names:
             cause = f"they are for {', '.join(names) or 'nobody'}, and this is {wanted}"
             raise BadRequest(f"keys in {self.folder}", cause, f"Copy the folder node-{node} of `farmctl mirror keygen`")
-        return self
 
     def _is_signed(self) -> bool:
         """Whether one of the authorities has signed the certificate. TLS checks only the other side's certificate."""

@@ -21,7 +21,7 @@ class AgentFiles:
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
         """Raises FarmError or OSError if the agent cannot start. Then `folder` has no backing directory mounted."""
-        self.keys = Keys(Path(config.keys)).check(config.node) if config.keys else None
+        self.keys = Keys(Path(config.keys)) if config.keys else None
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""
         refuse_half_removed(folder)
