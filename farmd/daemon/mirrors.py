@@ -232,8 +232,8 @@ class Mirrors(Part):
     async def _remove(self, name: str) -> Mapping[str, Any]:
         """Its folder goes, and its covers; the files in its directories stay."""
         folder, config = (self._folder / name).resolve(), self._config(name)
-        unit = f"farm-mirror-removal@{name}.service"
-        program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),))
+        unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
+        program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
         if not await self._launcher.runs(program):  # Else an earlier order began it, perhaps before farmd's reload.
             os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
             try:
@@ -247,6 +247,7 @@ class Mirrors(Part):
             if (said := await self._launcher.last_words(program)) is not None:
                 break
             await asyncio.sleep(_LOOK_S)
+        log.unlink(missing_ok=True)
         if (folder / FILE).exists():
             for each in config.directories:
                 refuse_if_cover_moved(folder, each)  # If that was the reason, name it here and not only in the journal.

@@ -87,6 +87,21 @@ def test_the_next_farmd_waits_for_a_removal_that_is_under_way(folder: Path, tmp_
     assert not folder.exists()
 
 
+_KEEPS_IMAGE = f"""
+import sys
+from farmd.mirror.datapath import covers
+covers.uncover = lambda *_: print("/srv/share {removal.KEEPS_IMAGE}: No space left on device", file=sys.stderr)
+"""
+
+
+def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder: Path, tmp_path: Path) -> None:
+    """Else it would start the application on a directory without its data."""
+    with mutated(tmp_path, _KEEPS_IMAGE):
+        assert not asyncio.run(Mirrors(folder.parent, PlainProcesses(), lambda *_: None).drop("m"))
+    assert not folder.exists()
+    assert not list(folder.parent.glob(".m*"))
+
+
 def test_mounts_are_found_at_a_folder_and_below_it_only(monkeypatch: pytest.MonkeyPatch) -> None:
     table = "".join(LINE.format(place) for place in ("/s/m-2", "/s/m", r"/s/m/back\040up", "/s"))
     monkeypatch.setattr(Path, "read_bytes", lambda _: table.encode())
