@@ -4,8 +4,41 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from farmd.model.buckets import ALL_BUCKETS
+from farmd.model.transitions import BEGIN, Transitions
+
+
+class BucketState(Enum):
+    """What the planes say of one bucket. `FRESH` includes `own`, and `BEREFT` includes both."""
+
+    NONE = auto()
+    OWN = auto()
+    FRESH = auto()
+    BEREFT = auto()
+    HELD = auto()
+
+
+BUCKET_TRANSITIONS: Transitions = {
+    (BEGIN, BucketState.NONE): "the engine starts",
+    (BucketState.NONE, BucketState.OWN): "acquired",
+    (BucketState.NONE, BucketState.FRESH): "acquired from a live node",
+    (BucketState.NONE, BucketState.BEREFT): "the same, and a node has died",
+    (BucketState.HELD, BucketState.OWN): "acquired again",
+    (BucketState.HELD, BucketState.FRESH): "acquired again from a live node",
+    (BucketState.HELD, BucketState.BEREFT): "the same, and a node has died",
+    (BucketState.OWN, BucketState.FRESH): "another node claims connections",
+    (BucketState.OWN, BucketState.BEREFT): "the same, and a node has died",
+    (BucketState.FRESH, BucketState.BEREFT): "a node has died",
+    (BucketState.FRESH, BucketState.OWN): "no other node has connections",
+    (BucketState.BEREFT, BucketState.OWN): "no other node has connections",
+    (BucketState.OWN, BucketState.HELD): "released",
+    (BucketState.FRESH, BucketState.HELD): "released",
+    (BucketState.BEREFT, BucketState.HELD): "released",
+    (BucketState.HELD, BucketState.NONE): "its last connection has ended",
+}
+"""The moves of a bucket. `CLOSED` and `closed_anew` replace all planes of a group, whatever they were."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.planes import CLOSED, Planes, acquire, forget_held, release, settle
+from farmd.model.planes import BUCKET_TRANSITIONS, CLOSED, BucketState, Planes, acquire, forget_held, release, settle
+from farmd.model.transitions import BEGIN
 from farmd.model.view import NO_BALLOT, Ballot, View, successor, weights_table
+from tests.sim.arrows import Arrows, differences
 
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
 EMPTY = View(NO_BALLOT, frozenset(), frozenset(), (weights_table({N0: 100, N1: 100, N2: 200}),) * 2, (NO_OWNERS,) * 2)
@@ -82,3 +84,26 @@ def test_a_move_keeps_the_planes_apart(own: int, held: int, share: int, elsewher
 def test_closed_accepts_nothing() -> None:
     assert CLOSED.claims == CLOSED.fresh == 0
     assert ALL_BUCKETS.bit_count() == BUCKETS
+
+
+def test_a_bucket_moves_as_its_table_says() -> None:
+    """All steps from all states. A node releases what is not in its share before it acquires that share."""
+    states = {
+        CLOSED: BucketState.NONE,
+        Planes(own=1): BucketState.OWN,
+        Planes(own=1, fresh=1): BucketState.FRESH,
+        Planes(own=1, fresh=1, bereft=1): BucketState.BEREFT,
+        Planes(held=1): BucketState.HELD,
+    }
+    ways: Arrows = {(BEGIN, states[CLOSED])}
+    for before, state in states.items():
+        afters = [release(before, 0), release(before, 1), forget_held(before, 1), settle(before)]
+        afters += [
+            acquire(release(before, share), share, claimed, bereft=bereft)
+            for share in (0, 1)
+            for claimed in (0, 1)
+            for bereft in (False, True)
+        ]
+        ways |= {(state, states[after]) for after in afters if after != before}
+
+    assert differences(BUCKET_TRANSITIONS, ways) == []
