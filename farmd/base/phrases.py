@@ -18,6 +18,11 @@ def some_of(names: Sequence[str], most: int = 4) -> str:
     return listed(names if len(names) <= most else [*names[:most], f"{len(names) - most} more"])
 
 
+def counted(count: int, thing: str) -> str:
+    """`1 client`, `2 clients`."""
+    return f"{count} {thing}{'' if count == 1 else 's'}"
+
+
 def in_bytes(count: int) -> str:
     """`21.5 GB`, for so many bytes."""
     for unit, size in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
+from farmd.base.phrases import counted
 from farmd.cli.errors import Unhealthy
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.session import Session, verb
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     import typer
 
     from farmd.client import Answer
-    from farmd.model.answers import FarmStatus, MemberData, ModuleData
+    from farmd.model.answers import FarmStatus, GroupShare, MemberData, ModuleData
 
 _DEFAULT_WATCH_S = 2.0
 _POLL_S = 0.25
@@ -37,6 +38,7 @@ STATE_COLOURS = {
 }
 READINESS_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red"}
 _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
+_SHARE_HEADS = ("WEIGHT", "SHARE")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
 
@@ -72,6 +74,9 @@ def status(
     node has a valid lease, so it may serve. Each rule has a program that listens for its clients here. Some node serves
     each module, unless somebody stopped the module. Each started mirror can be used, and has no split brain. No problem
     is marked `!!`, as for example a full disk is, or a database without a standby.
+
+    SHARE is the part of new clients that a node gets now. It follows WEIGHT, unless the node is drained or unwell.
+    HEARD is the time since a node's last heartbeat.
     """
     if watch is not None:
         _watch(session, watch)
@@ -94,7 +99,13 @@ def list_modules(session: Session) -> None:
 
 def unhealthy(status: FarmStatus) -> list[str]:
     """Why the farm is not healthy, seen from the node that answered; empty if it is."""
-    return _failures(status) or [one["text"] for one in status["problems"] if one["severity"] == "error"]
+    errors = [one["text"] for one in status["problems"] if one["severity"] == "error"]
+    return errors if _is_explained(status) else _failures(status) or errors
+
+
+def _is_explained(status: FarmStatus) -> bool:
+    """Whether one problem causes all the rest. A removed server hears nobody, but the others have not failed."""
+    return any(one.get("explains_all") for one in status["problems"])
 
 
 def _failures(status: FarmStatus) -> list[str]:
@@ -172,8 +183,11 @@ def condition(module: ModuleData) -> str:
     """`web is UP (Ready)`, and what is wrong; or `web stopped for good`, with the cause, also while it still ends."""
     if module["trouble"]:
         return f"{module['name']} {module['trouble']}"
-    trouble = _trouble_of(module)
-    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {trouble}' if trouble else ''}"
+    more = _trouble_of(module)
+    if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
+        more = "it runs on this server"
+        more += ", and its other server has no current copy yet" if module["mode"] == "mirror" else " only"
+    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
 
 
 def start_failure(module: ModuleData) -> str:
@@ -195,8 +209,8 @@ def render(answer: Answer[FarmStatus], style: Style) -> str:
     modules = status.get("modules", [])
     shown = modules_table(modules, now, style) if modules else ""
     blocks = [_headline(answer, style), _problems(status, style), shown]
-    if status["farm"]:
-        blocks += [_facts(status, now), _members(status, now, style)]
+    if status["farm"] and not _is_explained(status):
+        blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
         head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
         rows = [
@@ -275,39 +289,49 @@ def _story(status: FarmStatus, now: str) -> str:
 
 
 def _members(status: FarmStatus, now: str, style: Style) -> str:
-    groups = status["groups"]
-    single = len(groups) == 1
+    """One line a member. Its weight and share are here if the farm has only one group."""
+    single = len(status["groups"]) == 1
     witness = any(member["role"] != Role.NODE for member in status["members"])
-    weight_heads = ["WEIGHT" if single else f"WEIGHT:{group}" for group in groups]
-    share_heads = ["SHARE" if single else f"SHARE:{group}" for group in groups]
-    pairs = [head for both in zip(weight_heads, share_heads, strict=True) for head in both]
-    head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *pairs, "CONNS", "HELD", "HEARD"]
+    numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS"]
+    head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *numbers, "HEARD"]
     rows = [
         [
             member["name"],
             *([member["role"]] if witness else []),
             member["state"].upper(),
             age(member["since"], now),
-            *_shares(member, groups),
+            *(next(map(_share, member["groups"]), ("", "")) if single else ()),
             _number(member["connections"]),
-            _number(member["held_connections"]),
             _heard(member),
         ]
         for member in status["members"]
     ]
-    return table(head, rows, right=[*pairs, "CONNS", "HELD"], style=style, colours=STATE_COLOURS)
+    return table(head, rows, right=numbers, style=style, colours=STATE_COLOURS)
 
 
-def _shares(member: MemberData, groups: Sequence[str]) -> Iterator[str]:
-    by_name = {share["group"]: share for share in member["groups"]}
-    for group in groups:
-        share = by_name.get(group)
-        if share is None:
-            yield from ("", "")
-            continue
-        configured, effective = share["weight"], share["effective_weight"]
-        yield str(configured) if configured == effective else f"{effective}({configured})"
-        yield f"{share['share']:.1%}"
+def _groups(status: FarmStatus) -> str:
+    """With several groups: one line for each node that has a weight in a group. Columns would not fit a terminal."""
+    rows = [
+        (group, member["name"], *_share(share))
+        for group in status["groups"]
+        for member in status["members"]
+        for share in member["groups"]
+        if share["group"] == group and (share["weight"] or share["buckets"])
+    ]
+    return table(("GROUP", "NODE", *_SHARE_HEADS), rows, right=_SHARE_HEADS) if len(status["groups"]) > 1 else ""
+
+
+def _share(share: GroupShare) -> tuple[str, str]:
+    return str(share["weight"]), f"{share['share']:.1%}"
+
+
+def _moved_away(status: FarmStatus) -> str:
+    """The connections for which a drain waits."""
+    return "\n".join(
+        f"{one['name']} still serves {counted(count, 'connection')} of clients that have moved to other nodes"
+        for one in status["members"]
+        if (count := one["held_connections"])
+    )
 
 
 def _number(value: int | None) -> str:

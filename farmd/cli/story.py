@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
+from farmd.base.phrases import listed
 from farmd.cli.output import age, table
 from farmd.cli.session import Session, verb
 
@@ -37,11 +38,11 @@ def story(
         session.show(done, done.data["text"])
         return
     if which is None or which == _LAST:
-        listed = client.stories()
-        stories = listed.data["stories"]
+        every = client.stories()
+        stories = every.data["stories"]
         if which is None or not stories:
-            rows = [(one["id"], f"{age(one['at'], listed.generated_at)} ago", one["text"]) for one in stories]
-            session.show(listed, table(("ID", "WHEN", "WHY"), rows) if rows else "nothing has failed over")
+            rows = [(one["id"], f"{age(one['at'], every.generated_at)} ago", one["text"]) for one in stories]
+            session.show(every, table(("ID", "WHEN", "WHY"), rows) if rows else "nothing has failed over")
             return
         which = stories[-1]["id"]
     answer = client.story(which)
@@ -56,5 +57,5 @@ def render(one: StoryData) -> str:
     if one["budget"]:
         lines += ["", table(("MS", "WHERE THE TIME WENT"), [(str(b["ms"]), b["what"]) for b in one["budget"]])]
     if one["silent"]:
-        lines += ["", f"not heard yet: {', '.join(one['silent'])}"]
+        lines += ["", f"{listed(one['silent'])} could not be asked. The story may change when a lost node is back."]
     return "\n".join(lines)

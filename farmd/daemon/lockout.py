@@ -52,7 +52,7 @@ class Lockout(Part):
             "To join again, run `farmctl leave` and move farm.toml away here, then run the line that "
             "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`"
         )
-        return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step)], explains_all=True)
+        return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step, explains_all=True)])
 
     async def run(self) -> None:
         """Check until cancelled. With three or more members no server goes on alone, so checks are less frequent."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
+from farmd.base.phrases import counted
 from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
@@ -335,7 +336,8 @@ class MirrorModule:
         for one in found:
             wake(one.client, one.client_port, one.vip, one.vip_port)
         if found:
-            self._tell("module.clients_woken", f"told {len(found)} clients of {self._peer.name} to connect again")
+            lost = f"{counted(len(found), 'connection')} that {self._peer.name} had"
+            self._tell("module.clients_woken", f"resets {lost}, so that clients connect again at once")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
         is_whole = not (status.get("split") or status.get("half_synced"))

@@ -56,8 +56,6 @@ class PartStatus:
 
     data: Sequence[Mapping[str, Any]] = ()
     problems: Sequence[ProblemData] = ()
-    explains_all: bool = False
-    """These problems cause all others, so `status` shows only these."""
 
 
 class Part:

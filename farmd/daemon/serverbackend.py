@@ -72,9 +72,9 @@ class ServerBackend:
         more: dict[str, Any] = {
             part.name: list(each.data) for part, each in zip(self._daemon.parts, shown, strict=True)
         }
-        causes = [problem for each in shown if each.explains_all for problem in each.problems]
-        problems = causes or [*(problem for each in shown for problem in each.problems), *status["problems"]]
-        return status | more | {"problems": problems}  # type: ignore[return-value]
+        problems = [*(problem for each in shown for problem in each.problems), *status["problems"]]
+        causes = [problem for problem in problems if problem.get("explains_all")]
+        return status | more | {"problems": causes or problems}  # type: ignore[return-value]
 
     async def counters(self) -> Counters:
         """There is no filter."""

@@ -103,6 +103,8 @@ class ProblemData(TypedDict):
     order: NotRequired[str]
     """The order that helps: `resume` or `start` a module, `ready` or `alone` for a node, `confirm`, `third-vote`.
     `look`: `next_step` only shows more of `module`."""
+    explains_all: NotRequired[bool]
+    """This problem causes all that looks wrong from this node, so the status has no other problem."""
 
 
 class EngineData(TypedDict):

@@ -169,3 +169,13 @@ def test_orders_that_all_nodes_get_at_the_same_moment_leave_a_node_for_new_clien
 def state_of(farm: Farm, node: str) -> str:
     """As node1 sees it."""
     return next(one["state"] for one in farm.status("node1")["members"] if one["name"] == node)
+
+
+def test_a_node_that_hears_nobody_can_leave(make_farm: MakeFarm) -> None:
+    """A server that was removed or locked out is told to do that."""
+    farm = make_farm()
+    farm.lab.split([["node1", "node3"], ["node2"]])
+    farm.wait("node2 has no lease", lambda: not farm.status("node2")["lease"]["valid"])
+    assert farm.lab.api("node2").leave(within_s=2).data["accepted"]
+    farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None, seconds=PATIENCE_S)
+    assert str(VIP) not in farm.lab.exec("node2", ["ip", "address"]).stdout

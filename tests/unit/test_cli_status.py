@@ -16,7 +16,7 @@ from farmd.base.errors import KernelError
 from farmd.cli.main import run
 from farmd.cli.module import why
 from farmd.cli.output import Style, age, duration, table
-from farmd.cli.status import STATE_COLOURS, render, spell_out_watch, unhealthy
+from farmd.cli.status import STATE_COLOURS, condition, render, spell_out_watch, unhealthy
 from farmd.client import Answer
 from farmd.model.answers import FarmStatus, GroupShare, ModuleData
 from farmd.model.nodes import MemberState
@@ -47,10 +47,10 @@ farm web as node1 sees it (serving): healthy
   VIPs      10.77.0.100, fd77::100
   filter    eth0 generic (veth)
 
-NODE   STATE  SINCE  WEIGHT  SHARE  CONNS  HELD  HEARD
-node1  UP     3m12s     100  33.4%      4     0  self
-node2  UP     3m12s     100  33.4%      4     0  0.05s
-node3  UP     3m12s     100  33.4%      4     0  0.05s
+NODE   STATE  SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
+node1  UP     3m12s     100  33.4%            4  self
+node2  UP     3m12s     100  33.4%            4  0.05s
+node3  UP     3m12s     100  33.4%            4  0.05s
 
 RULE  VIP          PORT    AFFINITY   GROUP
 web   10.77.0.100  80/tcp  client-ip  default"""
@@ -78,6 +78,7 @@ def test_a_farm_in_trouble_says_so_first() -> None:
     ]
     draining = member(2, "draining", connections=7)
     draining["groups"] = [GroupShare(group="default", weight=100, effective_weight=0, buckets=0, share=0.0)]
+    draining["held_connections"] = 1
     gone = member(3, "failed", connections=None)
     gone.update({"held_connections": None, "since": "2026-08-01T12:03:00.000Z", "last_heard_seconds": 12.031})
     witness = member(4, "unseen", role="witness", connections=None)
@@ -100,15 +101,17 @@ farm web as node1 sees it (serving): NOT HEALTHY: this node has no lease; node3 
   VIPs      10.77.0.100, fd77::100
   filter    eth0 generic (veth)
 
-NODE     ROLE     STATE     SINCE  WEIGHT  SHARE  CONNS  HELD  HEARD
-node1    node     UP        3m12s     100  33.4%      4     0  self
-node2    node     DRAINING  3m12s  0(100)   0.0%      7     0  0.05s
-node3    node     FAILED    12s       100  33.4%      -     -  12s
-witness  witness  UNSEEN    -           -      -      -     -  never"""
+NODE     ROLE     STATE     SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
+node1    node     UP        3m12s     100  33.4%            4  self
+node2    node     DRAINING  3m12s     100   0.0%            7  0.05s
+node3    node     FAILED    12s       100  33.4%            -  12s
+witness  witness  UNSEEN    -           -      -            -  never
+
+node2 still serves 1 connection of clients that have moved to other nodes"""
     )
 
 
-def test_groups_get_columns_of_their_own() -> None:
+def test_several_groups_get_a_table_of_their_own() -> None:
     status = farm_status()
     status["groups"] = ["default", "heavy"]
     status["members"] = [member(1)]
@@ -116,10 +119,25 @@ def test_groups_get_columns_of_their_own() -> None:
         GroupShare(group="heavy", weight=50, effective_weight=50, buckets=4096, share=1.0)
     )
 
-    head, row = shown(status).split("\n\n")[2].splitlines()
+    assert shown(status).split("\n\n")[2:4] == [
+        "NODE   STATE  SINCE  CONNECTIONS  HEARD\nnode1  UP     3m12s            4  self",
+        "GROUP    NODE   WEIGHT   SHARE\ndefault  node1     100   33.4%\nheavy    node1      50  100.0%",
+    ]
 
-    assert head.split()[3:7] == ["WEIGHT:default", "SHARE:default", "WEIGHT:heavy", "SHARE:heavy"]
-    assert row.split()[3:7] == ["100", "33.4%", "50", "100.0%"]
+
+def test_a_removed_server_does_not_call_the_others_failed() -> None:
+    status = farm_status()
+    status["members"] = [member(1), member(2, "failed"), member(3, "failed")]
+    status["problems"] = [{"severity": "error", "text": "it is out", "next_step": "Join", "explains_all": True}]
+
+    assert shown(status).splitlines()[0].endswith("NOT HEALTHY: it is out")
+    assert "failed" not in shown(status).lower()
+
+
+@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current copy yet"), ("light", "on this server only")])
+def test_alone_is_explained(mode: str, end: str) -> None:
+    module = {"name": "db", "mode": mode, "state": "ALONE", "readiness": "Ready", "trouble": "", "waits_for": ""}
+    assert condition(cast(ModuleData, module | {"checks": []})).endswith(end)
 
 
 def test_colour_changes_no_letter_and_no_column() -> None:

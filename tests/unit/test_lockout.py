@@ -64,7 +64,7 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
     assert not may_be_alone(), "what was known stays so"
     assert told == ["cluster.locked-out"]
     shown_to_people = asyncio.run(lockout.show())
-    assert shown_to_people.explains_all
+    assert shown_to_people.problems[0]["explains_all"]
     assert [one["text"] for one in shown_to_people.problems] == [_OUT]
     peer.state = MemberState.UP
     assert may_be_alone()
@@ -78,8 +78,8 @@ def test_the_cause_of_all_problems_is_shown_alone() -> None:
             self.name, self._text, self._explains_all = text, text, explains_all
 
         async def show(self) -> PartStatus:
-            problem = ProblemData(severity="error", text=self._text, next_step="")
-            return PartStatus(problems=[problem], explains_all=self._explains_all)
+            problem = ProblemData(severity="error", text=self._text, next_step="", explains_all=self._explains_all)
+            return PartStatus(problems=[problem])
 
     parts = [Shown("no majority", explains_all=False), Shown("it is out", explains_all=True)]
     backend = ServerBackend(SimpleNamespace(parts=parts, server=SimpleNamespace(name="node1"), events=None))  # type: ignore[arg-type]
