@@ -75,8 +75,8 @@ def status(
     each module, unless somebody stopped the module. Each started mirror can be used, and has no split brain. No problem
     is marked `!!`, as for example a full disk is, or a database without a standby.
 
-    SHARE is the part of new clients that a node gets now. It follows WEIGHT, unless the node is drained or unwell.
-    HEARD is the time since a node's last heartbeat.
+    SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 on a node that is drained, unwell
+    or a standby. HEARD is the time since a node's last heartbeat.
     """
     if watch is not None:
         _watch(session, watch)

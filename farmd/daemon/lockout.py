@@ -49,7 +49,7 @@ class Lockout(Part):
         if not self._is_out:
             return PartStatus()
         step = (
-            "To join again, run `farmctl leave` and move farm.toml away here, then run the line that "
+            "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
             "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `apt-get purge farmd`"
         )
         return PartStatus(problems=[ProblemData(severity="error", text=_OUT, next_step=step, explains_all=True)])

@@ -336,8 +336,7 @@ class MirrorModule:
         for one in found:
             wake(one.client, one.client_port, one.vip, one.vip_port)
         if found:
-            lost = f"{counted(len(found), 'connection')} that {self._peer.name} had"
-            self._tell("module.clients_woken", f"resets {lost}, so that clients connect again at once")
+            self._tell("module.clients_woken", f"resets {counted(len(found), 'dead connection')} to {self._peer.name}")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
         is_whole = not (status.get("split") or status.get("half_synced"))
