@@ -30,7 +30,7 @@ tests:
           - exp_labels: {severity: critical, farm: web}
             exp_annotations:
               summary: 'No node of a farm serves.'
-              description: 'No scraped node of farm web has a valid lease. Without a majority of voters nobody serves; see `farmctl status` on any node.'
+              description: 'No scraped node of farm web may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.'
   # FarmBucketsWithoutOwner: the last node of a group is drained by force; a node that is in no view says nothing about it.
   - interval: 15s
     input_series:
@@ -49,7 +49,7 @@ tests:
           - exp_labels: {severity: critical, farm: web, group: default}
             exp_annotations:
               summary: 'Some clients of a farm get no answer.'
-              description: '4096 buckets of group default in farm web have no owner: all its nodes are drained, or have weight 0.'
+              description: '4096 buckets of group default in farm web have no node, so their clients get no answer. The nodes are drained, unwell, or have weight 0. `farmctl status` says which.'
   # FarmVipConflict: the first claim ever makes the series appear, so there is no increase yet.
   - interval: 15s
     input_series:
@@ -63,7 +63,7 @@ tests:
           - exp_labels: {severity: critical, farm: web, node: node1}
             exp_annotations:
               summary: 'Another host claims a virtual IP of a farm.'
-              description: 'node1 of farm web sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own.'
+              description: 'node1 of farm web sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own. `farmctl doctor` there looks for its MAC address.'
   # FarmExporterDown: a target that once was a farmd stops answering; others are not ours to watch.
   - interval: 15s
     input_series:
@@ -78,7 +78,7 @@ tests:
           - exp_labels: {severity: warning, job: farm, instance: node1}
             exp_annotations:
               summary: 'A node''s metrics cannot be scraped any more.'
-              description: 'node1 has not answered for 2 minutes. The filter does not need farmd for 30 seconds; after that others take its new clients.'
+              description: 'node1 has not answered for 2 minutes. The server or its farmd may be down. Run `farmctl status` on another node.'
   # FarmMemberDown: one node is lost, and both that are left say so.
   - interval: 15s
     input_series:
@@ -93,7 +93,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, member: node3}
             exp_annotations:
               summary: 'A member of a farm has failed.'
-              description: 'node3 of farm web is not heard any more. Its buckets are served by the others; it is let in again when it comes back.'
+              description: 'node3 of farm web sends no heartbeats any more. The other nodes serve its clients. It joins again by itself when it comes back.'
   # FarmNodeNotServing: node2 waits for a majority.
   - interval: 15s
     input_series:
@@ -106,7 +106,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, farm: web, node: node2, job: farm, instance: node2, role: node}
             exp_annotations:
-              summary: 'A node does not do its part in a farm.'
+              summary: 'A node serves no clients of its farm.'
               description: 'farmd on node2 answers, but it does not serve farm web. `farmctl status` there says why.'
   # FarmViewsDisagree: node3 is cut off and stays in the old view.
   - interval: 15s
@@ -121,8 +121,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, farm: web}
             exp_annotations:
-              summary: 'The nodes of a farm do not agree on one view.'
-              description: 'The views of farm web are 2 apart, so some nodes do not hear the majority. Those serve nothing.'
+              summary: 'The nodes of a farm disagree about who serves.'
+              description: 'The views of farm web are 2 changes apart. A node with an old view does not hear the majority, and serves nobody. Check the network between the nodes.'
   # FarmNotExclusive: one of two nodes serves alone.
   - interval: 15s
     input_series:
@@ -136,7 +136,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1}
             exp_annotations:
               summary: 'A node serves alone without proof that its peer does not.'
-              description: 'node1 of farm web has lost its peer and serves everything, as profile available says. Bring the peer or the link back, or add a witness.'
+              description: 'node1 of farm web hears the other server no more and serves all clients, as the profile "available" allows. If only the link is cut, both servers answer. Bring the server or the link back, or add a witness.'
   # FarmApplicationGone: a restart of 15 s is no alarm, an application that stays away is one; one that is back is none.
   - interval: 15s
     input_series:
@@ -150,7 +150,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, member: node2, group: default}
             exp_annotations:
               summary: 'An application of a farm is gone on one node.'
-              description: 'Nothing listens on node2 any more for a rule of group default of farm web. Other nodes serve its clients if they can; `farmctl status` says who.'
+              description: 'Nothing listens on node2 any more for a rule of group default of farm web. Other nodes serve its clients if they can. `farmctl status` names those nodes.'
   # FarmLeaseLost: one lease is lost, once.
   - interval: 15s
     input_series:
@@ -163,8 +163,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, farm: web, node: node1, job: farm, instance: node1}
             exp_annotations:
-              summary: 'A node lost its lease while it served.'
-              description: 'node1 of farm web served nothing for a while, because no majority had confirmed it in time. Its connections were lost.'
+              summary: 'A node had to stop serving for a while.'
+              description: 'node1 of farm web did not hear a majority of the nodes in time, so its lease ended. Its connections may be lost. See `farmctl story`.'
   # FarmFlapping: a bad link makes a member fail again and again.
   - interval: 15s
     input_series:
@@ -198,7 +198,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1}
             exp_annotations:
               summary: 'A takeover was slow.'
-              description: 'node1 of farm web took 3.501s to take over. The dashboard shows which phase it was.'
+              description: 'node1 of farm web took 3.501s to take over. The dashboard shows which phase was slow.'
   # FarmConfigDrift: a node was forgotten when farm.toml was changed.
   - interval: 15s
     input_series:
@@ -213,7 +213,7 @@ tests:
           - exp_labels: {severity: warning, farm: web}
             exp_annotations:
               summary: 'The nodes of a farm have different farm.toml.'
-              description: '2 versions of farm.toml are in use in farm web. They may differ in [node] only.'
+              description: '2 versions of farm.toml are in use in farm web. Only the table [node] may differ. `farmctl status` names the nodes.'
   # FarmConfigReloadFailed: node1 rejected a file; node2 rejected one and then accepted another.
   - interval: 15s
     input_series:
@@ -245,7 +245,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1, member: node2}
             exp_annotations:
               summary: 'Heartbeats of a member get lost.'
-              description: 'node1 of farm web mostly has not heard node2 for 300ms: every other heartbeat or more is lost. A takeover is near.'
+              description: 'node1 of farm web often has not heard node2 for 300ms. Half of the heartbeats or more are lost. If more are lost, the farm takes that member for dead.'
   # FarmDatagramsRejected: somebody uses another key; copies over the second heartbeat network are normal.
   - interval: 15s
     input_series:
@@ -300,7 +300,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1, collector: status}
             exp_annotations:
               summary: 'A part of a node''s metrics cannot be read.'
-              description: 'The exporter of node1 in farm web cannot read its status, so other alerts may be blind.'
+              description: 'The exporter of node1 in farm web cannot read its status, so other alerts may stay silent when they should fire.'
   # FarmDrainForgotten: node2 is drained since the beginning; node1 is up for as long.
   - interval: 15s
     input_series:
@@ -332,7 +332,7 @@ tests:
           - exp_labels: {severity: info, farm: web}
             exp_annotations:
               summary: 'A drain, ready or weight request was not carried out.'
-              description: 'In farm web no view carried out a request in time. Ask again when the farm is healthy.'
+              description: 'In farm web the nodes did not agree on a request in time. Repeat the command when `farmctl status` says healthy.'
   # FarmFilterGenericMode: one of two nodes has no native mode.
   - interval: 15s
     input_series:
@@ -390,7 +390,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1, module: web}
             exp_annotations:
               summary: 'An application does not start on its standby.'
-              description: 'If the other server of module web fails, node1 of farm web may not take over. `farmctl status` says there what went wrong when it was tried.'
+              description: 'If the other server of module web fails, node1 of farm web may not take over. `farmctl status` there says why the trial start failed.'
       - {eval_time: 9m, alertname: FarmCheckFails, exp_alerts: []}
       - eval_time: 12m
         alertname: FarmCheckFails
@@ -413,7 +413,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, farm: web, node: node1, module: web}
             exp_annotations:
-              summary: 'A node has no clients of an application.'
+              summary: 'One node does not serve an application.'
               description: 'Module web is not well on node1 of farm web. `farmctl module show web` says what is wrong there.'
       - {eval_time: 15m, alertname: FarmModuleNotServed, exp_alerts: []}
       - eval_time: 23m
@@ -421,5 +421,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, farm: web, module: web}
             exp_annotations:
-              summary: 'An application is well on no node.'
+              summary: 'No node serves an application.'
               description: 'Nobody serves module web of farm web. `farmctl module why web` says on each node what is wrong.'

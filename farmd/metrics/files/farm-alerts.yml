@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of any farm is seen.
-          description: Prometheus has no farm_up at all. Are the nodes' exporters in its scrape configuration, and reachable?
+          description: Prometheus has no metric farm_up. Check that its scrape configuration names the nodes, and that it can reach them.
 
       - alert: FarmNoMemberServing
         expr: sum by (farm) (farm_up{role="node"}) == 0
@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of a farm serves.
-          description: No scraped node of farm {{ $labels.farm }} has a valid lease. Without a majority of voters nobody serves; see `farmctl status` on any node.
+          description: No scraped node of farm {{ $labels.farm }} may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.
 
       - alert: FarmBucketsWithoutOwner
         expr: |
@@ -33,7 +33,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Some clients of a farm get no answer.
-          description: '{{ $value }} buckets of group {{ $labels.group }} in farm {{ $labels.farm }} have no owner: all its nodes are drained, or have weight 0.'
+          description: '{{ $value }} buckets of group {{ $labels.group }} in farm {{ $labels.farm }} have no node, so their clients get no answer. The nodes are drained, unwell, or have weight 0. `farmctl status` says which.'
 
       - alert: FarmVipConflict
         expr: |
@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Another host claims a virtual IP of a farm.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own.'
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own. `farmctl doctor` there looks for its MAC address.'
 
       - alert: FarmExporterDown
         expr: up == 0 and on (job, instance) last_over_time(farm_up[1h])
@@ -52,7 +52,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node's metrics cannot be scraped any more.
-          description: '{{ $labels.instance }} has not answered for 2 minutes. The filter does not need farmd for 30 seconds; after that others take its new clients.'
+          description: '{{ $labels.instance }} has not answered for 2 minutes. The server or its farmd may be down. Run `farmctl status` on another node.'
 
       - alert: FarmMemberDown
         expr: max by (farm, member) (farm_member_state{state="failed"}) == 1
@@ -60,7 +60,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A member of a farm has failed.
-          description: '{{ $labels.member }} of farm {{ $labels.farm }} is not heard any more. Its buckets are served by the others; it is let in again when it comes back.'
+          description: '{{ $labels.member }} of farm {{ $labels.farm }} sends no heartbeats any more. The other nodes serve its clients. It joins again by itself when it comes back.'
 
       - alert: FarmApplicationGone
         expr: max by (farm, member, group) (farm_member_hindered{reason="no-listener"}) == 1
@@ -68,14 +68,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An application of a farm is gone on one node.
-          description: 'Nothing listens on {{ $labels.member }} any more for a rule of group {{ $labels.group }} of farm {{ $labels.farm }}. Other nodes serve its clients if they can; `farmctl status` says who.'
+          description: 'Nothing listens on {{ $labels.member }} any more for a rule of group {{ $labels.group }} of farm {{ $labels.farm }}. Other nodes serve its clients if they can. `farmctl status` names those nodes.'
 
       - alert: FarmNodeNotServing
         expr: farm_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A node does not do its part in a farm.
+          summary: A node serves no clients of its farm.
           description: farmd on {{ $labels.node }} answers, but it does not serve farm {{ $labels.farm }}. `farmctl status` there says why.
 
       - alert: FarmViewsDisagree
@@ -83,8 +83,8 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: The nodes of a farm do not agree on one view.
-          description: The views of farm {{ $labels.farm }} are {{ $value }} apart, so some nodes do not hear the majority. Those serve nothing.
+          summary: The nodes of a farm disagree about who serves.
+          description: The views of farm {{ $labels.farm }} are {{ $value }} changes apart. A node with an old view does not hear the majority, and serves nobody. Check the network between the nodes.
 
       - alert: FarmNotExclusive
         expr: min by (farm, node) (farm_exclusive) == 0
@@ -92,14 +92,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node serves alone without proof that its peer does not.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} has lost its peer and serves everything, as profile available says. Bring the peer or the link back, or add a witness.'
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} hears the other server no more and serves all clients, as the profile "available" allows. If only the link is cut, both servers answer. Bring the server or the link back, or add a witness.'
 
       - alert: FarmLeaseLost
         expr: increase(farm_leases_lost_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: A node lost its lease while it served.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} served nothing for a while, because no majority had confirmed it in time. Its connections were lost.'
+          summary: A node had to stop serving for a while.
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} did not hear a majority of the nodes in time, so its lease ended. Its connections may be lost. See `farmctl story`.'
 
       - alert: FarmFlapping
         expr: max by (farm) (increase(farm_membership_changes_total{reason="failure"}[30m])) > 3
@@ -116,7 +116,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A takeover was slow.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} took {{ $value | humanizeDuration }} to take over. The dashboard shows which phase it was.'
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} took {{ $value | humanizeDuration }} to take over. The dashboard shows which phase was slow.'
 
       - alert: FarmConfigDrift
         expr: count by (farm) (count by (farm, hash) (farm_config_hash_info)) > 1
@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The nodes of a farm have different farm.toml.
-          description: '{{ $value }} versions of farm.toml are in use in farm {{ $labels.farm }}. They may differ in [node] only.'
+          description: '{{ $value }} versions of farm.toml are in use in farm {{ $labels.farm }}. Only the table [node] may differ. `farmctl status` names the nodes.'
 
       - alert: FarmConfigReloadFailed
         expr: |
@@ -146,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Heartbeats of a member get lost.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} mostly has not heard {{ $labels.member }} for {{ $value | humanizeDuration }}: every other heartbeat or more is lost. A takeover is near.'
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} often has not heard {{ $labels.member }} for {{ $value | humanizeDuration }}. Half of the heartbeats or more are lost. If more are lost, the farm takes that member for dead.'
 
       - alert: FarmDatagramsRejected
         expr: |
@@ -179,7 +179,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A part of a node's metrics cannot be read.
-          description: The exporter of {{ $labels.node }} in farm {{ $labels.farm }} cannot read its {{ $labels.collector }}, so other alerts may be blind.
+          description: The exporter of {{ $labels.node }} in farm {{ $labels.farm }} cannot read its {{ $labels.collector }}, so other alerts may stay silent when they should fire.
 
       - alert: FarmDrainForgotten
         expr: |
@@ -198,7 +198,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: A drain, ready or weight request was not carried out.
-          description: In farm {{ $labels.farm }} no view carried out a request in time. Ask again when the farm is healthy.
+          description: In farm {{ $labels.farm }} the nodes did not agree on a request in time. Repeat the command when `farmctl status` says healthy.
 
       - alert: FarmFilterGenericMode
         expr: max by (farm, node, interface) (farm_filter_attached{mode="generic"}) == 1
@@ -229,7 +229,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: An application is well on no node.
+          summary: No node serves an application.
           description: Nobody serves module {{ $labels.module }} of farm {{ $labels.farm }}. `farmctl module why {{ $labels.module }}` says on each node what is wrong.
 
       - alert: FarmModuleSick
@@ -237,7 +237,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A node has no clients of an application.
+          summary: One node does not serve an application.
           description: Module {{ $labels.module }} is not well on {{ $labels.node }} of farm {{ $labels.farm }}. `farmctl module show {{ $labels.module }}` says what is wrong there.
 
       - alert: FarmCheckFails
@@ -260,4 +260,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An application does not start on its standby.
-          description: If the other server of module {{ $labels.module }} fails, {{ $labels.node }} of farm {{ $labels.farm }} may not take over. `farmctl status` says there what went wrong when it was tried.
+          description: If the other server of module {{ $labels.module }} fails, {{ $labels.node }} of farm {{ $labels.farm }} may not take over. `farmctl status` there says why the trial start failed.
