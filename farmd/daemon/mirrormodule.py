@@ -336,7 +336,7 @@ class MirrorModule:
         for one in found:
             wake(one.client, one.client_port, one.vip, one.vip_port)
         if found:
-            self._tell("module.clients_woken", f"resets {counted(len(found), 'dead connection')} to {self._peer.name}")
+            self._tell("module.clients_woken", f"asks {counted(len(found), 'waiting client')} to connect again")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
         is_whole = not (status.get("split") or status.get("half_synced"))

@@ -138,10 +138,9 @@ class DecisionData(TypedDict):
 
 
 class TrialData(TypedDict):
-    """How the last start on a clone of a secondary's copy went."""
+    """How the last start on a clone of a secondary's copy went. `at` is its end; empty if there was none yet."""
 
     at: str
-    """When it ended; empty if there was none yet."""
     good: bool
     text: str
     """What came of it, as a sentence that begins with the module's name."""
@@ -188,10 +187,9 @@ class ModuleData(TypedDict):
 
 
 class ModuleFitnessData(TypedDict):
-    """kind ModuleFitness: whether the answering node could start a module of mode mirror now."""
+    """kind ModuleFitness: what the answering node lacks to start a mirror module, such as `mariadb is masked`."""
 
     missing: str
-    """Such as `mariadb is masked`; empty if it has all services."""
 
 
 class ModuleList(TypedDict):

@@ -15,7 +15,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'No node of any farm is seen.'
-              description: 'Prometheus has no farm_up at all. Are the nodes'' exporters in its scrape configuration, and reachable?'
+              description: 'Prometheus has no metric farm_up. Check that its scrape configuration names the nodes, and that it can reach them.'
   # FarmNoMemberServing: three nodes lose their leases one after the other; a witness does not count.
   - interval: 15s
     input_series:
@@ -213,7 +213,7 @@ tests:
           - exp_labels: {severity: warning, farm: web}
             exp_annotations:
               summary: 'The nodes of a farm have different farm.toml.'
-              description: '2 versions of farm.toml are in use in farm web. Only the table [node] may differ. `farmctl status` names the nodes.'
+              description: '2 versions of farm.toml are in use in farm web. Only the table [node] may differ. `farmctl status` on each node says whether its file is in force.'
   # FarmConfigReloadFailed: node1 rejected a file; node2 rejected one and then accepted another.
   - interval: 15s
     input_series:

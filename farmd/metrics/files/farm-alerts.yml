@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The nodes of a farm have different farm.toml.
-          description: '{{ $value }} versions of farm.toml are in use in farm {{ $labels.farm }}. Only the table [node] may differ. `farmctl status` names the nodes.'
+          description: '{{ $value }} versions of farm.toml are in use in farm {{ $labels.farm }}. Only the table [node] may differ. `farmctl status` on each node says whether its file is in force.'
 
       - alert: FarmConfigReloadFailed
         expr: |
