@@ -105,6 +105,7 @@ _SPECS = (
     Spec("farm_mirror_in_sync", MetricType.GAUGE, ("mirror",), "1 while both copies of a mirror are equal."),
     # This node's modules.
     Spec("farm_module_serving", MetricType.GAUGE, ("module",), "1 while this node has clients of a module."),
+    Spec("farm_module_standby", MetricType.GAUGE, ("module",), "1 while this node is the standby of a module."),
     Spec("farm_module_restarts", MetricType.GAUGE, ("module",), "Restarts because of failures that still count."),
     Spec("farm_trial_passed", MetricType.GAUGE, ("module",), "1 if a module last started on a clone of its copy here."),
     Spec("farm_check_up", MetricType.GAUGE, ("module", "resource"), "1 while a check says that all is well."),

@@ -223,6 +223,7 @@ def _modules(modules: Iterable[ModuleData]) -> Iterator[tuple[str, Rows]]:
     """Of modules that should run, and of those that stopped by themselves."""
     shown = [one for one in modules if one["wanted"] or one["trouble"]]
     yield "farm_module_serving", [((one["name"],), one["serving"]) for one in shown]
+    yield "farm_module_standby", [((one["name"],), one["state"] == "SECOND") for one in shown]
     yield "farm_module_restarts", [((one["name"],), one["restarts"]) for one in shown]
     tried = [one for one in shown if "trial" in one and one["trial"]["at"]]
     yield "farm_trial_passed", [((one["name"],), one["trial"]["good"]) for one in tried]

@@ -378,6 +378,9 @@ tests:
     input_series:
       - {series: 'farm_module_serving{job="farm",instance="node1",farm="web",node="node1",module="web"}', values: '1x8 0x152'}
       - {series: 'farm_module_serving{job="farm",instance="node2",farm="web",node="node2",module="web"}', values: '1x80 0x80'}
+      # A standby has no clients, and is not sick.
+      - {series: 'farm_module_serving{job="farm",instance="node3",farm="web",node="node3",module="web"}', values: '0x160'}
+      - {series: 'farm_module_standby{job="farm",instance="node3",farm="web",node="node3",module="web"}', values: '1x160'}
       - {series: 'farm_module_restarts{job="farm",instance="node1",farm="web",node="node1",module="web"}', values: '0x8 1x12 2x140'}
       - {series: 'farm_check_up{job="farm",instance="node1",farm="web",node="node1",module="web",resource="http.page"}', values: '0x160'}
       - {series: 'farm_check_up{job="farm",instance="node2",farm="web",node="node2",module="web",resource="http.page"}', values: '0x160'}

@@ -154,6 +154,7 @@ def test_no_metric_could_name_a_client() -> None:
 
 def test_a_module_that_was_stopped_by_order_is_no_alert() -> None:
     assert value(everything(), "farm_module_serving", module="shop") == 1
+    assert value(everything(), "farm_module_standby", module="shop") == 0
     assert value(everything(), "farm_module_restarts", module="shop") == 2
     assert value(everything(), "farm_check_up", module="shop", resource="tcp.80") == 1
     assert value(everything(), "farm_check_up", module="shop", resource="ping.gw") is None

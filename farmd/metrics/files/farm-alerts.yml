@@ -233,7 +233,7 @@ groups:
           description: Nobody serves module {{ $labels.module }} of farm {{ $labels.farm }}. `farmctl module why {{ $labels.module }}` says on each node what is wrong.
 
       - alert: FarmModuleSick
-        expr: max by (farm, node, module) (farm_module_serving) == 0
+        expr: max by (farm, node, module) (farm_module_serving) == 0 unless on (farm, node, module) farm_module_standby == 1
         for: 5m
         labels: {severity: warning}
         annotations:
