@@ -50,7 +50,7 @@ def test_answers_errors_and_events_cross_the_line(tmp_path: Path) -> None:
         assert [one["echo"] for one in words] == list(range(20))
         with pytest.raises(FarmError, match="it does not know nonsense"):
             await link.ask("nonsense")
-        with pytest.raises(FarmError, match="Input/output error: '/srv/db'"):
+        with pytest.raises(FarmError, match="/srv/db: Input/output error"):
             await link.ask("disk")
         assert not late.done(), "others are answered meanwhile"
         with pytest.raises(Refused, match="will not") as refused:
