@@ -43,9 +43,7 @@ AckOption = Annotated[
 ]
 ExcludeOption = Annotated[
     list[str] | None,
-    typer.Option(
-        "--exclude", metavar="[NAME:]PATTERN", help="Do not replicate such files: '*.tmp', /below; repeatable"
-    ),
+    typer.Option("--exclude", metavar="[NAME:]PATTERN", help="Do not replicate such files: '*.tmp', /PATH; repeatable"),
 ]
 
 
@@ -64,7 +62,7 @@ def keygen(
 
     folders = make(out, name)
     text = (
-        f"keys are in {out}. Carry {out}/node-1 to server 1 and {out}/node-2 to server 2, for instance as\n"
+        f"keys are in {out}. Copy {out}/node-1 to server 1 and {out}/node-2 to server 2, for instance as\n"
         f"/etc/farmd/{name}, and name that folder there: farmctl mirror create {name} --keys /etc/farmd/{name} ..."
     )
     session.tell("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
@@ -127,7 +125,7 @@ def start(session: Session, name: NameArgument) -> None:
     """Run this node's part of the mirror from now on.
 
     It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
-    `farmctl mirror promote`.
+    `farmctl mirror promote` here, or `swap` on the other node.
     """
     _order(session, name, "start", {})
 
@@ -175,7 +173,7 @@ def status(
     name: Annotated[
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit 3 if it is not in sync")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync")] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""
     client = _client(session)
@@ -266,26 +264,26 @@ def resync(
         return
     client = _client(session)
     time.sleep(2 * _POLL_S)
-    gone, told = 0.0, ""
+    peer_lost_at_s, told = 0.0, ""
     while not (data := client.mirror(name).data)["in_sync"]:
         if data["role"] != "primary":
-            _line(session)
+            _clear_progress(session)
             cause = f"this node is not primary any more ({data['why']})"
             raise FarmError(f"resync of {name}", cause, f"See `farmctl mirror status {name}`")
         if data.get("resync_halted"):
-            _line(session)
+            _clear_progress(session)
             raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
         if data["trouble"] != told and (told := data["trouble"]):
-            _line(session)
+            _clear_progress(session)
             warn([told])
-        gone = 0.0 if data["peer"]["connected"] else gone or time.monotonic()
-        if gone and time.monotonic() - gone > _START_S:
-            _line(session)
+        peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
+        if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
+            _clear_progress(session)
             step = "Start the other node: the resync then begins by itself"
             raise TimedOut(f"resync of {name}", data["trouble"] or data["why"], step)
         _progress(session, data)
         time.sleep(_POLL_S)
-    _line(session)
+    _clear_progress(session)
     moved = data["last_resync"] or {}
     session.tell("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
 
@@ -332,7 +330,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
             break
         _progress(session, data)
         time.sleep(_POLL_S)
-    _line(session)
+    _clear_progress(session)
     result: dict[str, Any] = job["result"]
     if job["state"] == "failed" or job["number"] != number:
         raise FarmError(f"{what} of {name}", result.get("error", f"another {what} began"), "Try again")
@@ -359,7 +357,7 @@ def _progress(session: Session, data: dict[str, Any]) -> None:
     sys.stderr.flush()
 
 
-def _line(session: Session) -> None:
+def _clear_progress(session: Session) -> None:
     if not session.json and sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K")
 

@@ -22,11 +22,11 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         own = btrfs.is_mount_point(path.resolve())
         found.append(Directory(str(path.resolve()), told, image_bytes=0 if found else image_bytes, own_mount=own))
     directories = named(tuple(found))
-    _see_that_they_differ(directories)
+    _refuse_duplicates(directories)
     return tuple(replace(each, exclude=_patterns_of(each.name, exclude, directories)) for each in directories)
 
 
-def _see_that_they_differ(directories: tuple[Directory, ...]) -> None:
+def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
     """Raises BadRequest if two paths lead to one directory, for instance by a bind mount."""
     seen: dict[tuple[int, int], str] = {}
     for each in directories:
@@ -36,6 +36,7 @@ def _see_that_they_differ(directories: tuple[Directory, ...]) -> None:
 
 
 def _patterns_of(name: str, exclude: list[str], directories: tuple[Directory, ...]) -> tuple[str, ...]:
+    """The patterns for the directory `name`: those that begin with `name:`, and those without a directory's name."""
     names = {each.name for each in directories if each.name}
     told = [pattern.partition(":") for pattern in exclude]
     return tuple(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes this node out of the farm: first no new clients, then its last connections, then the node."""
+"""Takes this node out of the farm: drains it, waits for its last connections to end, and then lets it leave."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ from farmd.modules.memory import boot_id
 _LOOK_S = 0.25
 _MARK = "departs"
 """A file in the state folder. It exists while this node waits to leave. It holds the server's boot id, the deadline in
-CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order was that.
+CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order had `force`.
 """
 _FORCED = " forced"
 _TURN_S = 1.0
-"""Nodes that are to leave together go by their numbers, this far apart: each must see the one before go."""
-_READY = "somebody has run `farmctl ready`"
+"""Nodes that leave together do so in the order of their numbers, this many seconds apart.
+
+Each node must see that the previous node has left, before it decides whether the farm can do without it.
+"""
+_WHY_READY = "somebody has run `farmctl ready`"
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
@@ -51,7 +54,7 @@ class Departure:
         tell: TellEvent,
         movable: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        """`movable`: see `ModuleHost`."""
+        """`movable` returns the modules that run here, and move to another node when this node is drained."""
         self._engine = engine
         self._movable = movable
         self._me = config.me.id
@@ -59,29 +62,33 @@ class Departure:
         self._tell = tell
         self._task: asyncio.Task[None] | None = None
         self._until_ns = self._handed_over_ns = 0
-        """When the node leaves though it has connections, and when though it has a module that could move."""
+        """Two deadlines: for the node's connections to end, and for its modules to move away."""
         self._is_forced = False
         self._is_agreed = False
         """A view has carried the order out."""
         self._is_plain_drain = self._ends_drain = False
-        """A proposer of an earlier release has made a drain of the departure. If no person wanted it, it must end."""
+        """A proposer of an earlier release knows no departures, and only drains this node (`_is_plain_drain`).
+
+        Unless a person has ordered a drain, too, this node must end that drain itself (`_ends_drain`).
+        """
         self._is_drained = False
         self._has_looked = asyncio.Event()
         self._written = ""
+        """The text that this process has written into the file `_MARK`."""
 
     def begin(self, within_s: float, *, force: bool = False) -> None:
-        """Drain for so many seconds at most, then leave; with `force` even if nobody serves then. Returns at once."""
+        """Begin to drain, and leave within `within_s` seconds; with `force` even if the farm needs this node."""
         if self._task is not None:
             self._task.cancel()
         self._until_ns = boot_ns() + round(within_s * 1e9)
         self._handed_over_ns = max(self._until_ns, boot_ns() + _HANDOVER_NS)
         self._is_agreed, self._is_drained, self._is_forced = False, False, force
         looked = self._has_looked = asyncio.Event()
-        self._task = asyncio.create_task(self._go(), name="departure")
+        self._task = asyncio.create_task(self._drain_and_leave(), name="departure")
         self._task.add_done_callback(lambda _: looked.set())
 
     async def has_drained(self) -> bool:
-        """Wait until a view names the departure, or cannot yet. Returns whether that view has drained this node."""
+        """Wait for the first attempt to bring the departure into a view. Returns whether that has drained this node."""
         await self._has_looked.wait()
         return self._is_drained
 
@@ -101,10 +108,10 @@ class Departure:
         return self._engine.leaving or (self._task is not None and not self._task.done())
 
     def take_back(self) -> None:
-        """A person wants this node to serve. No view may have shown its departure yet."""
+        """Cancel the departure after `farmctl ready` on this node. This works even if no view names it yet."""
         if self._task is not None and not self._engine.leaving and self._task.cancel():
             self._task = None
-            self._stay(_READY)
+            self._stay(_WHY_READY)
 
     def problems(self) -> Iterator[ProblemData]:
         """For `status`: what a departure still waits for."""
@@ -122,24 +129,26 @@ class Departure:
     def _left_ns(self) -> int:
         return (self._handed_over_ns if self._movable() else self._until_ns) - boot_ns()
 
-    async def _go(self) -> None:
+    async def _drain_and_leave(self) -> None:
         while True:
             try:
                 report = await self._engine.report()
                 if self._is_taken_back(report):
-                    self._stay(_READY)
+                    self._stay(_WHY_READY)
                     return
                 if self._left_ns() > 0 and await self._is_free(report) and not self._movable():
                     break
                 self._has_looked.set()
             except FarmError:
-                pass  # The supervisor replaces an engine that has died. A `ready` at the same moment counts as earlier.
+                # Try again. Either the engine has died, and the supervisor replaces it. Or a `ready` has replaced the
+                # request at once; then the departure counts as the later order.
+                pass
             if self._left_ns() <= 0:
                 break
             await asyncio.sleep(_LOOK_S)
         self._has_looked.set()
         if not self._is_forced and (why := await self._why_needed()):
-            if why != _READY:
+            if why != _WHY_READY:
                 with suppress(FarmError):
                     await self._engine.ask("request", kind="ready" if self._ends_drain else "stay", member=self._me)
             self._stay(why)
@@ -163,7 +172,7 @@ class Departure:
                 await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
                 report = await self._engine.report()
             if self._is_taken_back(report):
-                return _READY
+                return _WHY_READY
             refuse_dark_leave(self._config, report, self._movable())
         except Refused as error:
             return error.cause
@@ -177,7 +186,7 @@ class Departure:
 
     def _forget(self) -> None:
         self._ends_drain, self._written = False, ""
-        with suppress(OSError):  # A mark that stays names a departure that no view has.
+        with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
             self._mark.unlink()
 
     def _is_taken_back(self, report: EngineReport) -> bool:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module of mode `mirror` on one of its two nodes: tells the takeover machine what is so, and does what it says."""
+"""A module of mode `mirror` on one of its two nodes: gives the takeover machine facts, and carries out its commands."""
 
 from __future__ import annotations
 
@@ -53,20 +53,20 @@ from farmd.modules.takeover import (
 )
 
 _LOOK_S = 0.5
-"""How often to look when nothing tells of a change."""
+"""Seconds between two steps, unless an event wakes the loop earlier."""
 _SOON_S = 0.03
-"""... while the clients are on their way here: nothing tells when the filter lets them in."""
-_AGAIN_S = 2.0
-"""Between two attempts to start the mirror."""
-_LAST_S = 10.0
-"""The other node has been gone for so long: what restarts did not mend here is tried again."""
+"""The same while this node waits for the module's clients: no event says when the filter begins to accept them."""
+_START_AGAIN_S = 2.0
+"""Seconds between two attempts to start the mirror."""
+_RETRY_ALONE_S = 10.0
+"""When the other node has been gone for this long, this node starts a module again that it had given up."""
 _ASK_S = 1.5
 """A question to the other node's farmd ends after this long: a takeover may be due."""
 _MANUAL = "{peer} was primary last, and its takeover is manual"
 
 
 class MirrorModule:
-    """Joins a module's keeper, its mirror and the view."""
+    """Connects three things: the module's keeper, which runs the application, its mirror, and the farm's view."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class MirrorModule:
         self._trouble = ""
         self._start_at_s = 0.0
         self._alone_since_s = time.monotonic()
-        self._vain_questions = 0
+        self._unanswered_requests = 0
         self._has_said_packing = False
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
@@ -130,12 +130,12 @@ class MirrorModule:
 
     @property
     def can_move(self) -> bool:
-        """It runs here, and goes to its other node when this one is drained."""
+        """Whether the module runs here, and would move to the other node if this node were drained."""
         pair = self._keeper.config.pair
         return self._seen.copy.role is CopyRole.PRIMARY and can_go(self._seen) and pair is not None and pair.by_itself
 
     def problems(self) -> Iterator[ProblemData]:
-        """What would keep it from going on elsewhere, while all is well here."""
+        """What would keep the other node from taking the module over, even if all is well here."""
         if self.fitness.problem is not None:
             yield self.fitness.problem
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
@@ -161,12 +161,12 @@ class MirrorModule:
         return self._machine.state is PairState.SECOND
 
     def wake(self) -> None:
-        """Something has changed."""
+        """Have `run` take its next step at once: something has changed."""
         self._news.set()
 
     async def run(self) -> None:
-        """Until cancelled; application and mirror go on."""
-        with suppress(FarmError, OSError):  # A start tells what is wrong.
+        """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
+        with suppress(FarmError, OSError):  # `_start_mirror` reports what is wrong.
             await self._mirrors.follow(self._mirror)
         name = self._keeper.config.name
         beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
@@ -186,7 +186,7 @@ class MirrorModule:
         return is_primary and bool(self._keeper.serving) and self._had_clients is False
 
     async def swap(self) -> None:
-        """The other node shall be primary. Raises Refused if it is not ready for that."""
+        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
         copy = self._copy_of(await self._mirrors.look(self._mirror.name))
         name = f"module {self._keeper.config.name}"
         if copy.role is not CopyRole.PRIMARY:
@@ -198,17 +198,17 @@ class MirrorModule:
             raise Refused(name, f"{self._peer.name} still lacks some data", "Wait until both copies are in sync")
         if self._seen.peer_drained:
             step = f"Run `farmctl ready {self._peer.name}` first"
-            raise Refused(name, f"{self._peer.name} is drained, so it would come back at once", step)
+            raise Refused(name, f"{self._peer.name} is drained, so the module would come back at once", step)
         if not self._seen.peer_wanted:
             step = f"Run `farmctl --node {self._peer.name} module start {self._keeper.config.name}` first"
             raise Refused(name, f"it is stopped on {self._peer.name}, or farmd does not run there", step)
-        if self._seen.in_view and self._seen.peer_in_view:  # Else the other node asks for it, and does not wait long.
+        if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
             await self.fitness.refuse_unfit_peer()
         self._shall_leave = True
         self.wake()
 
     def _hand_over(self) -> bool:
-        """A failover rule wants the other node to be primary; whether that can be now."""
+        """A failover rule wants the other node to be primary. Returns whether the handover has begun."""
         if can := self.can_move:
             self._machine.hand_over()
             self.wake()
@@ -226,12 +226,12 @@ class MirrorModule:
     async def _order_promote(self, accept: str) -> None:
         status = await self._mirrors.look(self._mirror.name)
         if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
-            accept = "stale"  # Nobody has any data. The register may still name those of a removed module of this name.
+            accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
         await self._mirrors.direct(self._mirror.name, MirrorVerb.PROMOTE, {"accept": accept} if accept else {})
 
     async def _step(self) -> bool:
-        """Look once; whether something was done that calls for another look at once."""
-        commands = self._machine.look(time.monotonic(), self._before_it_leaves(await self._look()))
+        """Ask the machine once, and carry out its commands. Returns whether the mirror got an order."""
+        commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._look()))
         self._keeper.note_others(can=can_go(self._seen))
         for command in commands:
             match command:
@@ -245,11 +245,11 @@ class MirrorModule:
                     with suppress(FarmError):
                         await self._mirrors.direct(self._mirror.name, "ask-if-idle", {})
                 case AskForIt():
-                    await self._ask_for_it()
+                    await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
 
-    def _before_it_leaves(self, seen: PairSeen) -> PairSeen:
-        """What the machine is shown: no drain and no swap until the application has written what it has in memory."""
+    def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
+        """Hide a drain or swap from the machine until the application has written its memory to disk."""
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
         elif seen.runs and can_go(seen) and not self._checkpoint.is_over():
@@ -263,19 +263,19 @@ class MirrorModule:
                 self._tell("module.refused", f"cannot hand over: {why}", why)
         return seen
 
-    async def _ask_for_it(self) -> None:
-        """Have farmd on the other node end the application and hand over. If it does not answer twice, its agent does:
-        then the application loses its files, as when its server is cut off.
+    async def _ask_for_handover(self) -> None:
+        """Ask farmd on the other node to end the application and hand over. After two requests without an answer, ask
+        that node's agent to hand over by force: the application loses its files, as when its server is cut off.
         """
-        self._vain_questions += 1
+        self._unanswered_requests += 1
         try:
             path = f"{module_path(self._keeper.config.name)}/swap"
             await self._nodes.call(self._peer.name, "POST", path, {}, within_s=_ASK_S)
-            self._vain_questions = 0
+            self._unanswered_requests = 0
         except Refused:
-            self._vain_questions = 0  # It is asked again.
+            self._unanswered_requests = 0  # farmd runs there; the machine will ask again.
         except FarmError:
-            if self._vain_questions > 1:
+            if self._unanswered_requests > 1:
                 with suppress(FarmError):
                     await self._mirrors.direct(self._mirror.name, "ask", {})
 
@@ -299,13 +299,13 @@ class MirrorModule:
             in_view = view is not None and report.started and report.deadline_ns > report.at_ns
             peer_in_view = view is not None and self._peer.id in view.members
             drained = drained if view is None else view.drained
-            peer_wanted = await self._exchange_wishes(report)
-            await self._note_clients(report)
+            peer_wanted = await self._exchange_wanted(report)
+            await self._wake_clients(report)
         machine = self._keeper.machine
         if peer_in_view or not in_view:
             self._alone_since_s = time.monotonic()
-        elif machine.gave_up and time.monotonic() - self._alone_since_s >= _LAST_S:
-            self._keeper.order("start")  # Restarts did not help then, but nobody else is left.
+        elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
+            self._keeper.order("start")  # Restarts did not help before, but no other node is left.
         is_drained, is_peer_drained = self._config.me.id in drained, self._peer.id in drained
         copy = await self._tend_mirror()
         self._seen = PairSeen(
@@ -313,8 +313,8 @@ class MirrorModule:
         )
         return self._seen
 
-    async def _exchange_wishes(self, report: EngineReport) -> bool:
-        """Tell the other node whether the module shall run here; whether it shall run there, as far as it said."""
+    async def _exchange_wanted(self, report: EngineReport) -> bool:
+        """Say in heartbeats whether the module shall run here. Returns the same for the other node; True if unknown."""
         group, wanted = self._group, self._keeper.machine.wanted
         if group is None or not self._engine.goes_by_our_config(report):
             return True
@@ -323,8 +323,8 @@ class MirrorModule:
         is_heard = report.view is not None and self._peer.id in report.view.members
         return not is_heard or hindrance_of(report, self._peer.id, group) < Hindrance.NOT_WELL
 
-    async def _note_clients(self, report: EngineReport) -> None:
-        """When this node gets the module's clients, those that wait for the other one's answer have to know."""
+    async def _wake_clients(self, report: EngineReport) -> None:
+        """When this node gets the module's clients, end their connections to the other node, so that they reconnect."""
         if self._group is None or self._group >= len(report.planes):
             return
         before, self._had_clients = self._had_clients, bool(report.planes[self._group].own)
@@ -343,10 +343,10 @@ class MirrorModule:
         return seen_of(status, (is_whole and status.get("trouble")) or status["why"])
 
     async def _tend_mirror(self) -> CopySeen:
-        """Start the mirror if it does not run, and give it its first content; how its copy is."""
+        """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
         status = await self._mirrors.look(self._mirror.name)
         if status["role"] == "stopped":
-            if not self._keeper.machine.runs:  # Else it must end first: its files are gone, and restarts do not help.
+            if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._start_mirror()
             return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
         if status.get("barred") and not (self._keeper.machine.runs or self._keeper.is_paused):
@@ -355,10 +355,10 @@ class MirrorModule:
         seen = self._copy_of(status)
         is_new = status.get("generation", BLANK) == BLANK
         if not is_new:
-            with suppress(OSError):  # Else it would count again when somebody gives this copy up.
+            with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
                 self._keeper.first_mark.unlink(missing_ok=True)
         elif seen.role is CopyRole.IDLE and self._keeper.first_mark.exists():
-            return CopySeen(CopyRole.AWAY, obstacle=await self._begin(is_image=bool(status.get("image_bytes"))))
+            return CopySeen(CopyRole.AWAY, obstacle=await self._promote_first(is_image=bool(status.get("image_bytes"))))
         self._peer_is_first = is_new and seen.role is CopyRole.IDLE and seen.connected and await self._ask_if_first()
         if self._peer_is_first:  # The advice to choose a first copy would be wrong: somebody has chosen.
             step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
@@ -374,9 +374,9 @@ class MirrorModule:
             return bool(said.data.get("first_on") == self._peer.name)
         return self._peer_is_first
 
-    async def _begin(self, *, is_image: bool) -> Obstacle:
-        """Make this server's files the mirror's first content: who added the module said so. What is missing for it."""
-        if is_image and not self._has_said_packing:  # The order takes long, and people read this meanwhile.
+    async def _promote_first(self, *, is_image: bool) -> Obstacle:
+        """Make this server's files the first copy, as `module add` has ordered. Returns what the module waits for."""
+        if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()
             return Obstacle("its files are copied into the image")
@@ -390,13 +390,13 @@ class MirrorModule:
         return Obstacle("its files here become the first copy")
 
     async def _start_mirror(self) -> None:
-        """Also when somebody stopped it: the module cannot be without."""
+        """Start the mirror, even if somebody has stopped it: the module cannot run without it."""
         if time.monotonic() < self._start_at_s:
             return
-        self._start_at_s = time.monotonic() + _AGAIN_S
+        self._start_at_s = time.monotonic() + _START_AGAIN_S
         trouble = ""
         try:
-            await self._mirrors.have(self._mirror)  # First: until the application ends, its clients are served.
+            await self._mirrors.have(self._mirror)  # First, so that the application still serves meanwhile.
             await self._checkpoint.write()
             await self._keeper.clear()
             await self._mirrors.keep(self._mirror)
@@ -410,7 +410,7 @@ class MirrorModule:
 def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
     """The folder with the keys of this farm's mirrors, made from the keys that all nodes have. Raises OSError.
 
-    Not from the bucket hash's key, which never changes: a removed server knows it.
+    They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
     """
     folder = config.state_dir / "mirror-keys"
     if any(module.pair is not None for module in config.modules):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This server's mirrors: farmd starts a process for each, watches it, takes it over after a restart, and asks it.
+"""This server's mirrors: farmd starts an agent for each, watches it, and finds it again after farmd's own restart.
 
-A mirror's folder says all there is to know of it, also after a power cut: `mirror.toml` is what `create` wrote, and the
-file `wanted` is there from `start` to `stop`.
+All that farmd knows of a mirror is in the mirror's folder, so it survives a power cut: `mirror.toml` is what `create`
+wrote, and the file `wanted` is there from `start` to `stop`.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.model.answers import ProblemData
 
 _REGISTER_S = 2.5
-"""Longer than a store may take."""
+"""Seconds to wait for an agent that reads its register: longer than a store may take to answer."""
 _ORDER_S = 45.0
-"""More than an agent gives its own work (`farmd.mirror.node.calls`)."""
+"""Seconds to wait for an order: longer than the agent's own limit (`farmd.mirror.node.calls.ORDER_S`)."""
 _STATUS_S = 1.0
-"""For the status of the whole server, which one hanging mirror must not hold up."""
-_PATIENCE_S = 10.0
+"""Seconds to wait for an agent's status. It is short, so that a hanging mirror does not delay `farmctl status`."""
+_SINGLE_STATUS_S = 10.0
 _START_S = 20.0
 _STOP_S = 20.0
 _LOOK_S = 0.05
 _END_S = 1.0
-"""For the last processes of a mirror that has just been stopped."""
+"""Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
 _RESCAN_S = 1.0
 _FIELDS = {
     "demote": {"force"},
@@ -56,14 +56,14 @@ _FIELDS = {
     "resync": {"give_up", "rate_bytes_s"},
     "verify": {"repair"},
 }
-"""What an order may say besides its name."""
+"""For each order, the fields that its request may have."""
 
 
 class Mirrors(Part):
     """This server's mirrors: keeps their processes, passes orders on to them."""
 
     def __init__(self, folder: Path, launcher: Launcher, tell: TellEvent) -> None:
-        """`folder` has one folder a mirror; it may be missing until the first one is created."""
+        """`folder` has a subfolder for each mirror; it may be missing until the first one is created."""
         self.name = "mirrors"
         self.endpoints = (
             ApiPath("/v1/mirrors", "MirrorList", self._list),
@@ -76,9 +76,9 @@ class Mirrors(Part):
         self._tell = tell
         self._processes: dict[str, KeptProcess] = {}
         self.on_news: dict[str, Callable[[], None]] = {}
-        """By mirror, who wants to know at once when something happened to it."""
+        """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
-        """By mirror, what people call its nodes 1 and 2. A mirror without a module does not know that."""
+        """For each mirror of a module, the server names of its nodes 1 and 2."""
 
     @property
     def is_needed(self) -> bool:
@@ -86,7 +86,7 @@ class Mirrors(Part):
         return any(self._folder.glob(f"*/{WANTED}"))
 
     async def run(self) -> None:
-        """Keep a process for every mirror that is wanted; those go on when this ends."""
+        """Keep an agent running for every mirror that is wanted. The agents go on when this task ends."""
         watching: dict[str, asyncio.Task[None]] = {}
         try:
             while True:
@@ -96,7 +96,7 @@ class Mirrors(Part):
                         watching[name] = asyncio.create_task(watch, name=f"mirror {name}")
                 for task in watching.values():
                     if task.done():
-                        task.result()  # A fault: the daemon tells it and runs this part again.
+                        task.result()  # Raises. The daemon reports the error and runs this part again.
                 await asyncio.sleep(to_next(_RESCAN_S))
         finally:
             for task in watching.values():
@@ -112,35 +112,35 @@ class Mirrors(Part):
     # ---- for modules ----
 
     async def have(self, config: MirrorConfig) -> None:
-        """Make this mirror if it is not here yet; it does not run then."""
+        """Create this mirror unless it exists already. Do not start it."""
         if not (self._folder / config.name / FILE).exists():
-            await asyncio.to_thread(self._make, await _found_here(config))
+            await asyncio.to_thread(self._make, await _with_real_paths(config))
 
     async def keep(self, config: MirrorConfig) -> None:
-        """Run a mirror that is here from now on."""
+        """Start a mirror that exists, and keep it running from now on."""
         await self.follow(config)
         await self._start(config.name)
 
     async def follow(self, config: MirrorConfig) -> None:
-        """Write down what has changed in `config`. Peer and register count at once, the rest from the next start."""
+        """Save `config` if it has changed. A running agent adopts only a new peer address or arbiter."""
         old = self._config(config.name)
         if old != (new := replace(config, directories=old.directories)):
             await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)
 
     def folder(self, name: str) -> Path:
-        """Where a mirror keeps all that it has but its directories."""
+        """The mirror's own folder: its settings and state, not its replicated directories."""
         return self._folder / name
 
     def kept(self, keys: Path) -> list[str]:
-        """Names of the mirrors that `keep` made, which have their keys in this folder."""
+        """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
         found = []
         for name in self._names():
-            with suppress(FarmError):  # A file with a mistake in it is somebody else's.
+            with suppress(FarmError):  # A mirror.toml with a mistake was not written for a module.
                 found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
         return found
 
     async def drop(self, name: str) -> bool:
-        """Forget a mirror. Returns False if its files are still in an image. Raises FarmError while programs are in."""
+        """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.look(name))["role"] != "stopped":
             await self._stop(name, {})
         return not (await self._remove(name))["keeps_image"]
@@ -162,7 +162,7 @@ class Mirrors(Part):
         folder = self._folder / config.name
         _check_keys(config)
         if (folder / FILE).exists():
-            save(folder, config)  # which refuses
+            save(folder, config)  # Raises, because the mirror exists already.
         if (refused := clash(config, self._folder)) is not None:
             raise refused
         if folder.exists():
@@ -170,9 +170,9 @@ class Mirrors(Part):
         save(folder, config)
 
     async def _status(self, request: Request) -> Mapping[str, Any]:
-        """One mirror, as its process says it. Raises TimedOut rather than leave out what it did not say in time."""
-        name = self._known(request)
-        status = await self.look(name, within_s=_PATIENCE_S)
+        """The status of one mirror, from its agent. Raises TimedOut if the agent does not answer in time."""
+        name = self._name_in(request)
+        status = await self.look(name, within_s=_SINGLE_STATUS_S)
         if status["role"] == "silent":
             raise TimedOut(
                 f"mirror {name}",
@@ -182,7 +182,7 @@ class Mirrors(Part):
         return status
 
     async def _order(self, request: Request) -> Mapping[str, Any]:
-        name, verb = self._known(request), str(request.path_params["verb"])
+        name, verb = self._name_in(request), str(request.path_params["verb"])
         body = (await Body.read(request, _FIELDS.get(verb, set()))).values
         if verb == "start":
             return await self._start(name)
@@ -198,15 +198,15 @@ class Mirrors(Part):
         return await self.direct(name, verb, body)
 
     async def _start(self, name: str) -> Mapping[str, Any]:
-        """Wanted from now on, if it starts: not before, or its watch would start it again after the refusal."""
-        self._config(name)  # a mistake in the file is told with its place
+        """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
+        self._config(name)  # Raises if mirror.toml has a mistake, and names its line.
         await self._process(name).start()
         self._want(name, wanted=True)
         status = await self._ready(name)
         return {"accepted": True, "text": f"mirror {name} runs: {status['why']}"}
 
     async def _ready(self, name: str) -> Mapping[str, Any]:
-        """Its status, once it knows its role."""
+        """Wait until the agent knows its role, and return its status."""
         for _ in range(round(_START_S / _LOOK_S)):
             if (status := await self.look(name))["role"] not in ("starting", "silent"):
                 return status
@@ -214,7 +214,7 @@ class Mirrors(Part):
         raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")
 
     async def _stop(self, name: str, body: Message) -> Mapping[str, Any]:
-        """Not wanted from now on, unless the agent refuses."""
+        """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         try:
@@ -230,7 +230,7 @@ class Mirrors(Part):
         return answer
 
     async def _remove(self, name: str) -> Mapping[str, Any]:
-        """Its folder goes, and its covers; the files in its directories stay."""
+        """Remove the mirror's folder and covers. The files in its directories stay."""
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
@@ -242,7 +242,7 @@ class Mirrors(Part):
                 # It may only take longer than `start` waits, or have removed the mirror and kept its image.
                 if not await self._launcher.runs(program) and (folder / FILE).exists():
                     raise
-        # An image gives its files back. That takes as long as they need.
+        # Moving the files out of an image may take any time, so then there is no limit.
         for _ in count() if config.image_bytes else range(round(_STOP_S / _LOOK_S)):
             if (said := await self._launcher.last_words(program)) is not None:
                 break
@@ -250,7 +250,9 @@ class Mirrors(Part):
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
             for each in config.directories:
-                refuse_if_cover_moved(folder, each)  # If that was the reason, name it here and not only in the journal.
+                refuse_if_cover_moved(
+                    folder, each
+                )  # If that was the reason, name it here and not only in systemd's log.
             raise FarmError(f"mirror {name}", f"it was not removed: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
@@ -275,7 +277,7 @@ class Mirrors(Part):
     # ---- one mirror ----
 
     async def look(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
-        """What its process says of itself; `role` is `stopped` or `silent` if it says nothing, and `why` says why."""
+        """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
         wanted = self._is_wanted(name)
         process = self._process(name)
         try:
@@ -292,7 +294,7 @@ class Mirrors(Part):
     def _names(self) -> list[str]:
         return sorted(path.parent.name for path in self._folder.glob(f"*/{FILE}"))
 
-    def _known(self, request: Request) -> str:
+    def _name_in(self, request: Request) -> str:
         name = str(request.path_params["name"])
         if name not in (names := self._names()):
             has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
@@ -303,7 +305,7 @@ class Mirrors(Part):
         return load(self._folder / name)
 
     def _stopped(self, name: str) -> dict[str, Any]:
-        """What is told of a mirror whose process says nothing; a mistake in its file must not hide the others."""
+        """The status of a mirror without an agent. A mistake in its file does not raise: other mirrors must show."""
         try:
             return self._config(name).stopped
         except FarmError as error:
@@ -331,13 +333,13 @@ class Mirrors(Part):
             self.on_news[name]()
 
     def _named(self, name: str, text: str) -> str:
-        """A mirror's core numbers its nodes and does not know its own name; people know names."""
+        """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""
         for number, node in enumerate(self.nodes.get(name, ()), start=1):
             text = text.replace(f"node {number}", node)
         return text.replace(" NAME`", f" {name}`")
 
     def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
-        """The other node, if the problem is only that it is gone."""
+        """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""
         peer = status.get("peer", {"connected": True})
         is_ours = status.get("trouble") and status["trouble"] != self._named(status["name"], peer.get("trouble", ""))
         if problem["severity"] == "error" or peer["connected"] or is_ours or status["name"] not in self.nodes:
@@ -369,22 +371,22 @@ def _check_keys(config: MirrorConfig) -> None:
         Keys(Path(config.keys)).check(config.node)
 
 
-async def _found_here(config: MirrorConfig) -> MirrorConfig:
-    """With directories that exist, and where they are on this server: each may be behind a link on one of the two."""
+async def _with_real_paths(config: MirrorConfig) -> MirrorConfig:
+    """Make missing directories, and return `config` with their real paths: links may differ between the servers."""
     places = await datafolders.ask("make", *(each.path for each in config.directories))
     found = zip(config.directories, places, strict=True)
     return replace(config, directories=tuple(replace(each, path=path, own_mount=own) for each, (path, own) in found))
 
 
 def _is_serving(status: Mapping[str, Any]) -> bool:
-    """A secondary has a primary; a primary without its peer needs the arbiter's word, or its applications wait."""
+    """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
     if status["role"] == "primary":
         return bool(status["gate"] == "alone" or status["peer"]["connected"])
     return status["role"] in ("secondary", "target")
 
 
 def _problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
-    """What a person should look at. A mirror that nobody wants has none."""
+    """What a person should look at. A mirror that is not meant to run has no problems."""
     if not status["wanted"]:
         return
     name = f"mirror {status['name']}"

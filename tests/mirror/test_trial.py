@@ -173,7 +173,7 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
                 if is_first:
                     then()
 
-        asyncio.run(trial._stand_still(two.state / "m", [Overtaken(two.data, two.home / name)]))
+        asyncio.run(trial._clone_one_moment(two.state / "m", [Overtaken(two.data, two.home / name)]))
         return two.home / name / IMAGE_FILE
 
     def change() -> None:

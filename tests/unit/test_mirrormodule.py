@@ -176,7 +176,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
 
 
 def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.mirrormodule._LAST_S", 0.0)
+    monkeypatch.setattr("farmd.daemon.mirrormodule._RETRY_ALONE_S", 0.0)
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
     mirrors.look.return_value = STATUS | {"why": ""}
     module = module_with(mirrors, keeper, engine)
@@ -232,7 +232,7 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
         await module._clients.ask()
         report = farms.report(farms.view())
         for planes in (Planes(), Planes(own=1)):
-            await module._note_clients(replace(report, planes=(planes, planes)))
+            await module._wake_clients(replace(report, planes=(planes, planes)))
 
     asyncio.run(story())
     assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
@@ -244,10 +244,10 @@ def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
 
     for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
         nodes.call.side_effect = answer
-        asyncio.run(module._ask_for_it())
+        asyncio.run(module._ask_for_handover())
     mirrors.direct.assert_not_called()  # farmd is there, or may be busy with it.
 
-    asyncio.run(module._ask_for_it())
+    asyncio.run(module._ask_for_handover())
     assert mirrors.direct.call_args.args[1] == "ask"
 
 

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests of people on their way into a view: ours (`Asker`), and those that reached us as proposer (`Inbox`).
+"""Brings requests (drain, ready, weight, leave) into a view. `Asker` sends this node's; `Inbox` collects a proposer's.
 
 Each view names the last request of each node that it or an earlier view has carried out (`Propose.answered`). Every
 proposer builds on that, as it builds on the drains and weights. So whatever is lost, late or repeated:
 
 1. A request is carried out at most once: a proposer takes only what is later than the request that its view names.
 2. The requests of one node keep their order: each names the one that it waits for (`Ask.after`).
-3. A request that is done is before all that any node asks for afterwards. Done means that a started view names it. So
-   a request that changes nothing needs a view, too: the view that the asking node has may be old.
+3. A request is *done* when a started view names it. Whatever any node asks for afterwards takes effect after it. A
+   request that seems to change nothing needs a view, too, because the asking node's view may be out of date.
 
 A proposer of an older release forgets the requests of earlier views. So this holds once all nodes are upgraded.
 """
@@ -37,9 +37,9 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import NO_DEPARTURES, Departures, View
 
 REQUEST_LIFE_NS = 10_000_000_000
-"""A request that no view has carried out by then is given up. A person's request waits while no node leads."""
+"""A node gives a request up after this long. For a person's request, time without a proposer does not count."""
 LEAVE_LIFE_NS = 3_000_000_000
-"""A node that cannot leave in order by then leaves all the same."""
+"""If no view has let a node go after this long, the node leaves anyway."""
 _INBOX_LIFE_NS = 2_000_000_000
 
 
@@ -58,12 +58,12 @@ class Wishes:
     """`answered` has a request that the adopted view has not carried out."""
 
     def differ(self, view: View) -> bool:
-        """`view` does not say all this yet."""
+        """Whether these wishes need a view other than `view`."""
         said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
         return not said or self.departures != view.departures or self.is_asked
 
     def among(self, nodes: frozenset[NodeId]) -> Wishes:
-        """Without the drains and departures of other servers than `nodes`."""
+        """These wishes with only the drains and departures of `nodes`."""
         departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
         return replace(self, drained=self.drained & nodes, departures=departures)
 
@@ -99,16 +99,19 @@ def _is_answered(key: RequestId, last: RequestId | None) -> bool:
     return last is not None and last.boot == key.boot and last.number >= key.number
 
 
-def _is_present(state: State, key: RequestId) -> bool:
-    """The engine that asks has adopted our view, so it is not older than the engine whose request that view names."""
+def _is_from_current_engine(state: State, key: RequestId) -> bool:
+    """Whether the engine that sent request `key` has adopted our view.
+
+    If so, the request is no late message of an earlier engine of that node.
+    """
     if key.node == state.me:
         return key.boot == state.boot
     peer = state.peers[key.node]
     return peer.boot == key.boot and peer.ballot == state.view.ballot
 
 
-def _is_sensible(state: State, ask: Ask) -> bool:
-    """The configuration in force has the node and the group."""
+def _is_configured(state: State, ask: Ask) -> bool:
+    """Whether the configuration in force has the node and the group that the request names."""
     match ask.request:
         case SetWeight(node, _, group):
             return node in state.settings.nodes and (group is None or group < len(state.view.weights))
@@ -119,7 +122,7 @@ def _is_sensible(state: State, ask: Ask) -> bool:
 
 
 def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wishes:
-    """What `view`, which has `answered` these requests, becomes when `asks` are applied in order."""
+    """Apply `asks` to `view` in order. `answered`: the last request of each node that `view` has carried out."""
     drained, waiting = set(view.drained_by_order), set(view.departures.waiting)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
@@ -152,9 +155,10 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wi
 def _spare_the_last(
     view: View, tables: Iterable[bytes], undrained: frozenset[NodeId], to_drain: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """`to_drain` without one node of each group that no other member would serve. A node that still serves goes on.
+    """Return `to_drain`, but spare one node for each group that no member would serve otherwise.
 
-    A group with only one weight is served by a drained node too (`View`), and the drain makes its application move.
+    Prefer a node that is not drained yet. A group in which only one node has a weight needs no such care: that node
+    serves it even when drained (`View`), and the drain makes the application move.
     """
     for table in tables:
         able = {node for node in undrained if table[node]}
@@ -170,7 +174,7 @@ class Inbox:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
 
     def put(self, now_ns: int, ask: Ask) -> None:
-        """Take a request in. A repeated request is renewed, and keeps its place."""
+        """Add a request. A repeated request keeps its place, and its lifetime begins anew."""
         self._asks = {key: one for key, one in self._asks.items() if now_ns - one[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
 
@@ -185,7 +189,7 @@ class Inbox:
             for key, (at_ns, ask) in self._asks.items()
             if now_ns - at_ns <= _INBOX_LIFE_NS and not _is_answered(key, done.get(key.node))
         }
-        return fold(view, state.answered, [ask for ask in self._due(state) if _is_sensible(state, ask)])
+        return fold(view, state.answered, [ask for ask in self._due(state) if _is_configured(state, ask)])
 
     def _due(self, state: State) -> Iterator[Ask]:
         """The requests whose turn it is, in the order of their arrival; those of one node by their numbers."""
@@ -199,7 +203,7 @@ class Inbox:
             if before is not None and before.boot == key.boot:
                 is_due = ask.after <= before.number < key.number
             else:
-                is_due = not ask.after and _is_present(state, key)
+                is_due = not ask.after and _is_from_current_engine(state, key)
             if is_due:
                 last[key.node] = key
                 yield ask
@@ -213,6 +217,7 @@ class _Wanted:
     attempts: int
     next_ns: int
     is_lasting: bool
+    """Keep the request for as long as no node can change the view."""
     has_waited: bool = False
     """The request has had to wait, because no node could change the view."""
 
@@ -229,7 +234,7 @@ def _takes_back(new: Request, old: Request) -> bool:
     return False
 
 
-def _is_led(state: State, now_ns: int) -> bool:
+def _has_proposer(state: State, now_ns: int) -> bool:
     """This node or a live peer could change the view."""
     return state.proposes(now_ns) or any(
         peer.proposes and state.alive(now_ns, node) for node, peer in state.peers.items()
@@ -245,11 +250,11 @@ def _is_done(state: State, now_ns: int, ask: Ask) -> bool:
     heard = (peer.last for node, peer in state.peers.items() if state.alive(now_ns, node))
     if any(last is not None and not last.remembers for last in heard):
         return is_said or ask.id in state.answered
-    return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_sensible(state, ask)
+    return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_configured(state, ask)
 
 
 class Asker:
-    """Our own requests: asked again until a started view carries them, or given up with an event."""
+    """Repeats this node's requests until a started view has carried them out. An event reports that, or the failure."""
 
     def __init__(self) -> None:
         self._wanted: dict[RequestId, _Wanted] = {}
@@ -273,11 +278,11 @@ class Asker:
                 del self._wanted[key]
                 epoch = state.view.epoch
                 state.tell(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
-            elif wanted.has_waited and state.waits_outside(now_ns):  # People may have ordered the opposite there.
+            elif wanted.has_waited and state.waits_outside(now_ns):  # The others may have got a later order.
                 del self._wanted[key]
                 text = f"request dropped, as the other nodes served without this node meanwhile: {what}"
                 state.tell(EventType.REQUEST_EXPIRED, text, request=what)
-            elif is_late and not _is_led(state, now_ns):
+            elif is_late and not _has_proposer(state, now_ns):
                 # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
                 next_ns = now_ns + 2 * state.settings.timing.heartbeat_ns
                 self._wanted[key] = replace(wanted, until_ns=now_ns + REQUEST_LIFE_NS, next_ns=next_ns, has_waited=True)

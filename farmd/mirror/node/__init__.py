@@ -3,4 +3,15 @@
 
 Start reading in `agent`. The core (`farmd.mirror.protocol`) decides what this node may do. This package carries out its
 commands with files, sockets and child processes, and tells it what has happened.
+
+Words:
+
+    folder             the mirror's own folder, with `mirror.toml` and all that the node must remember
+    backing directory  the real directory with this node's copy. A *cover* hides it from programs (`datapath.covers`)
+    record             what the core must still know after a crash, such as the copy's generation
+    journal            the file of the activity log
+    stream             the connection that brings each change from the primary to the secondary
+    gate               whether a write may return: never, together with the peer, or alone (`AckGate`)
+    checksum engine    compares two trees, and can make them equal. One run of it is a *pass*
+    memo               the checksum engine's list of files that it found equal, so that it need not read them again
 """

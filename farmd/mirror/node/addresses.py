@@ -38,16 +38,16 @@ class AddressWatch:
         self._peer_arbiter = ""
         """The arbiter that the peer asks."""
         self._read_at_s = 0.0
-        agent.peer.handlers["register"] = self._hear
+        agent.peer.handlers["register"] = self._note_peer_arbiter
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Look for new addresses until cancelled."""
         while True:
             with contextlib.suppress(OSError, FarmError):
                 await self._look()
             await asyncio.sleep(_LOOK_S)
 
-    def _hear(self, message: Message) -> None:
+    def _note_peer_arbiter(self, message: Message) -> None:
         self._peer_arbiter = str(message["place"])
 
     async def _look(self) -> None:

@@ -57,7 +57,7 @@ _S = 1_000_000_000
 _RETRY_S = 1.0
 _CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
-_FAILED_BEFORE = "it accepted writes, and reported an error later"
+_LATE_WRITE_ERROR = "it accepted writes, and reported an error later"
 _log = logging.getLogger(__name__)
 
 
@@ -68,7 +68,9 @@ class Agent:
         self.config, self.folder, self.files = config, folder, files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
-        self.trouble, self.promotion_times = "", PromotionTimes()
+        self.promotion_times = PromotionTimes()
+        self.trouble = ""
+        """What went wrong last, in words for the status; "" if nothing did."""
         self._arbiter_trouble: FarmError | None = None
         """Why the arbiter has not answered the last question."""
         self._asking: set[do.Command] = set()
@@ -161,7 +163,7 @@ class Agent:
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
             # This copy's disk failed a write. The receiving process has left a mark that says so.
-            commands += self.core.handle(boot_ns(), on.DiskFailed(_FAILED_BEFORE))
+            commands += self.core.handle(boot_ns(), on.DiskFailed(_LATE_WRITE_ERROR))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
 
@@ -227,6 +229,7 @@ class Agent:
     # ---- what commands do: record and register ----
 
     async def _recover(self) -> None:
+        """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
         with contextlib.suppress(OSError):
             await asyncio.to_thread(self.journal.sync, self.files.root)
         if self.journal.is_untrusted:
@@ -296,7 +299,7 @@ class Agent:
         await self.primary.received_is_synced()
 
     def _post_disk_failed(self) -> None:
-        self.post(on.DiskFailed(_FAILED_BEFORE))
+        self.post(on.DiskFailed(_LATE_WRITE_ERROR))
 
     def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is as whole as before."""

@@ -24,6 +24,7 @@ from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote,
 from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
+"""Seconds for which a caller waits until the core has carried out an order."""
 _PACK_S = 20.0
 """Seconds that a promotion waits while the directory's files are copied into the image."""
 
@@ -35,7 +36,7 @@ class AgentCalls:
         self._agent = agent
         self._tasks = Tasks()
         self._packing: asyncio.Task[None] | None = None
-        agent.peer.handlers |= dict.fromkeys(_QUESTIONS.values(), self._hear_question)
+        agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
 
     async def answer(self, what: str, arguments: Message) -> Message:
         """Answer `status` or `is-replaced`, or carry out an `order` (`verb`, `body`).
@@ -68,7 +69,7 @@ class AgentCalls:
             agent.peer.drop("the arbiter says that the peer has taken over")
         return is_replaced
 
-    def _hear_question(self, question: Message) -> None:
+    def _on_handover_request(self, question: Message) -> None:
         self._tasks.start(self._hand_over(force=question[KIND] == "asks"))
 
     async def _hand_over(self, *, force: bool) -> None:
@@ -97,8 +98,8 @@ class AgentCalls:
             self._agent.peer.say({KIND: "takes-over"})
             self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
-        if verb in _QUESTIONS:
-            self._agent.peer.say({KIND: _QUESTIONS[verb]})
+        if verb in _HANDOVER_REQUESTS:
+            self._agent.peer.say({KIND: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
         order = self._order(verb, body)
         if isinstance(order, Demote | Stop):
@@ -118,7 +119,7 @@ class AgentCalls:
         await agent.primary.keep_covered()
         if not agent.primary.is_mounted:
             await asyncio.to_thread(refuse_read_only, agent.config, agent.folder)
-        await self._wait_for_a_primary()
+        await self._wait_for_peer_or_its_loss()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
         if agent.config.image_bytes and is_first:
             await self._pack()
@@ -142,7 +143,7 @@ class AgentCalls:
         self._packing = None
         packing.result()
 
-    async def _wait_for_a_primary(self) -> None:
+    async def _wait_for_peer_or_its_loss(self) -> None:
         """If the peer was primary when it last spoke, wait until it speaks again or is lost.
 
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
@@ -192,7 +193,8 @@ class AgentCalls:
                 raise Refused(verb, f"the mirror's files are in use by {', '.join(found)}", step)
 
 
-_QUESTIONS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
+_HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
+"""For each of these orders, the message that asks the peer to hand over."""
 _DONE = {
     "promote": "this node is primary; the directory can be written",
     "demote": "this node is no longer primary",
@@ -205,3 +207,4 @@ _DONE = {
     "verify": "",
     "diff": "",
 }
+"""All orders, each with the text that says it is done."""

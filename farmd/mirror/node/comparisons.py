@@ -21,7 +21,7 @@ from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, R
 from farmd.mirror.resync.recheck import paths_to_recheck
 
 _NAMES_SHOWN = 500
-_LOOKS = 3
+_RECHECK_TRIES = 3
 """How often a verify tries to compare differing names again: under load the first try may take too long."""
 
 
@@ -128,14 +128,14 @@ class Comparisons:
         if not found:
             return counters, []
         names = paths_to_recheck(found, self._resync.root)
-        for look in range(1, _LOOKS + 1):
+        for attempt in range(1, _RECHECK_TRIES + 1):
             try:
                 again, found = await self._recheck(epoch, names, repair=repair)
                 break
             except TimedOut:
-                if look == _LOOKS or self._repair_is_open:
+                if attempt == _RECHECK_TRIES or self._repair_is_open:
                     raise
-                await asyncio.sleep(look)  # applications go on meanwhile
+                await asyncio.sleep(attempt)  # applications go on meanwhile
         for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
             paths = [one.path for one in found if one.kind is kind]
             counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # the engine may report a name twice

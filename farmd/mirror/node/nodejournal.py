@@ -108,13 +108,13 @@ class NodeJournal:
 
     def set_must_compare_all(self) -> None:
         """Make the file MUST_COMPARE_ALL: the journal lacks some differences, for example during a repair."""
-        self._repair_mark.touch()
+        self._compare_all_mark.touch()
         sync_folder(self.path.parent)
 
     def clear_must_compare_all(self) -> None:
         """The repair is complete, or the journal now says "everything"."""
         if self.must_compare_all:
-            self._repair_mark.unlink()
+            self._compare_all_mark.unlink()
             sync_folder(self.path.parent)
 
     def log_unsynced(self) -> None:
@@ -136,14 +136,14 @@ class NodeJournal:
     @property
     def must_compare_all(self) -> bool:
         """Whether the file MUST_COMPARE_ALL exists: a repair runs, or a comparison of everything is still due."""
-        return self._repair_mark.exists()
+        return self._compare_all_mark.exists()
 
     @property
     def _untrusted(self) -> Path:
         return self.path.parent / UNTRUSTED
 
     @property
-    def _repair_mark(self) -> Path:
+    def _compare_all_mark(self) -> Path:
         return self.path.with_name(MUST_COMPARE_ALL)
 
     def paths_that_differ(self, root: int) -> int:

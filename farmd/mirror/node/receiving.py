@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror's child process does on the secondary: takes what the primary sends, in a cage.
+"""What a mirror's child process does on the secondary: it is confined, and applies what the primary sends.
 
 Orders:
 
@@ -45,7 +45,7 @@ _TELL_S = 0.5
 
 
 class Receiving:
-    """Takes passes, resyncs and a stream, one of each at a time."""
+    """Runs this node's end of passes, resyncs and the stream: at most one of each kind at a time."""
 
     def __init__(self, send: Callable[[Message], None]) -> None:
         self._send = send

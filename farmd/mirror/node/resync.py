@@ -38,7 +38,9 @@ ANSWER_S = 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
 _ROUNDS = 5
+"""At most this many passes run before changes are frozen."""
 PROBE_BYTES = 8 << 20
+"""A diff sends this many bytes to measure the link's speed."""
 READ_FACTOR = 8
 """A throttled pass may read this many bytes for each byte that it may send: reading disturbs applications less."""
 _PATH_SHOWN = 200
@@ -198,7 +200,7 @@ class Resync:
                 f"the primary's disk cannot read {len(bad)} files or folders (input/output error), the first is {first}"
             )
             step = (
-                "Do not remove them: the other node may have the only good copy. To go on with that, `farmctl mirror "
+                "Do not remove them: the other node may have the only good copy. To use that copy, run `farmctl mirror "
                 "stop` on the primary, then `farmctl mirror promote` on the other node, which says what would be lost"
             )
             raise SourceUnreadable("resync", cause, step)

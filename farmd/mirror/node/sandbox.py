@@ -36,7 +36,7 @@ _HERE, _RECURSIVE, _READ_ONLY = -100, 0x8000, 1
 """AT_FDCWD, AT_RECURSIVE and MOUNT_ATTR_RDONLY."""
 _SIOCSIFFLAGS, _UP = 0x8914, 1
 _TIMED_OUT = 124
-"""As timeout(1) says it."""
+"""The exit status of a script that ran too long, as with timeout(1)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     """Set up the sandbox's mounts and loopback, and run the script."""
     script = Path("/tmp/trial")
     try:
-        _furnish(sandbox)
+        _set_up_mounts_and_loopback(sandbox)
         script.write_text(sandbox.script)
         script.chmod(0o755)
         status, seconds = _run(sandbox, script)
@@ -72,7 +72,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     return {"status": status, "seconds": round(seconds, 2)}
 
 
-def _furnish(sandbox: Sandbox) -> None:
+def _set_up_mounts_and_loopback(sandbox: Sandbox) -> None:
     clones = {Path(path): os.open(clone, os.O_PATH) for path, clone in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
     for folder in map(Path, _EMPTY):
@@ -105,8 +105,8 @@ def _run(sandbox: Sandbox, script: Path) -> tuple[int, float]:
     place = next(iter(sandbox.clones))
     owner = os.stat(place).st_uid
     try:
-        person = pwd.getpwuid(owner)
-        group, groups = person.pw_gid, os.getgrouplist(person.pw_name, person.pw_gid)
+        account = pwd.getpwuid(owner)
+        group, groups = account.pw_gid, os.getgrouplist(account.pw_name, account.pw_gid)
     except KeyError:
         group, groups = os.stat(place).st_gid, []
     began_s = time.monotonic()

@@ -11,7 +11,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        answer     it has ended, or failed with an `error`
                        asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over this node has the clients, disconnects, and wants to be primary
-    both ways          register   which arbiter this node asks (`place`), and will ask (`wants`)
+    both ways          register   which arbiter this node asks (`place`)
 
 An announcement's `kind` is `stream`, `zones` for a resync from the log, or `bulk` for a pass of the checksum engine.
 The field `passes` of `bulk` holds a value of `Reads`.
@@ -150,6 +150,7 @@ class SecondarySide:
         return {"zones": (await self._following().do("written"))["zones"], "turn": turn}
 
     def _following(self) -> ChildProcess:
+        """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
         if self._child is None or self._child is not self._with_stream or self._outcomes:
             raise Refused(
                 "this copy", "it is not in sync with a primary, or is being compared", "Wait until both are in sync"

@@ -45,7 +45,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         **config.identity,
         "role": status.phase.value,
         "in_sync": in_sync,
-        "why": agent.peer.barred or status.why + _snapshot(agent, status.phase),
+        "why": agent.peer.barred or status.why + _snapshot_text(agent, status.phase),
         "barred": bool(agent.peer.barred),
         "trouble": why_unreachable(config, agent.folder) or agent.trouble or agent.peer.trouble,
         "generation": str(status.record.generation),
@@ -100,7 +100,7 @@ def _newer(agent: Agent) -> str | None:
     return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 
-def _snapshot(agent: Agent, phase: MirrorPhase) -> str:
+def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     """Tell people whether a half-synced copy has a snapshot of its last whole state."""
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""

@@ -27,13 +27,14 @@ class Throttle:
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
         self._before: dict[str, float] = {}
         self._usual: dict[str, float | None] = {}
+        """The latencies that were measured last while no resync ran."""
         self._controller: Controller | None = None
 
     async def run(self) -> None:
         """Adjust the rate four times a second while there is work. Returns only if `slowdown` is 0."""
         while self._slowdown:
             await asyncio.sleep(TICK_S if self._resync.may_be_throttled else IDLE_S)
-            await self._look(self._fresh(await self._stats()))
+            await self._adjust(self._new_latencies(await self._stats()))
 
     def shown(self) -> dict[str, Any] | None:
         """The present rate and the reason for it; None if there is no work to slow down."""
@@ -41,7 +42,7 @@ class Throttle:
             return None
         return {"rate_bytes_s": self._controller.limit_bytes_s, "why": self._controller.why}
 
-    async def _look(self, now: dict[str, float | None]) -> None:
+    async def _adjust(self, now: dict[str, float | None]) -> None:
         if not self._resync.may_be_throttled:
             self._usual, self._controller = now or self._usual, None
             return
@@ -52,7 +53,7 @@ class Throttle:
         self._controller = limited.sampled(*(now.get(kind) for kind in _KINDS))
         await self._resync.pace(self._controller.limit_bytes_s)
 
-    def _fresh(self, stats: Message) -> dict[str, float | None]:
+    def _new_latencies(self, stats: Message) -> dict[str, float | None]:
         """Average nanoseconds of writes and syncs. None if an average is unchanged: there was no such operation."""
         fresh = {kind: stats[kind] * 1000.0 for kind in _KINDS if kind in stats}
         before, self._before = self._before, fresh

@@ -85,7 +85,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
         for each in config.directories
     ]
     check_room(clones)
-    paused_ms = asyncio.run(_stand_still(folder, clones))
+    paused_ms = asyncio.run(_clone_one_moment(folder, clones))
     log = folder / "trial.log"
     with log.open("wb") as output, ExitStack() as devices:
         places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
@@ -127,7 +127,7 @@ class _WrittenPieces:
                 return
 
 
-async def _stand_still(folder: Path, clones: list[DirectoryClone]) -> int:
+async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
     """Make the clones equal to the copy as it is at one moment. Returns for how many ms the primary had to wait.
 
     Raises FarmError.
