@@ -118,12 +118,12 @@ def peak_mb(pair: LogPair) -> float:
 
 def duel(pair: LogPair, theirs: Path, rounds: int, change: Callable[[], int]) -> dict[str, Any]:
     """The same changes to both, in turn; medians in seconds."""
-    series: dict[str, list[float]] = {"failback_s": [], "held_s": [], "durable_s": [], "rsync_s": []}
+    series: dict[str, list[float]] = {"failback_s": [], "frozen_s": [], "durable_s": [], "rsync_s": []}
     changed = 0
     copy = os.open(pair.copy, os.O_RDONLY)
     try:
         for _ in range(rounds):
-            pair.settled()
+            pair.await_empty_log()
             pair.part()
             time.sleep(1.1)  # else rsync's quick check would miss some
             changed = change()
@@ -132,7 +132,7 @@ def duel(pair: LogPair, theirs: Path, rounds: int, change: Callable[[], int]) ->
             sync_file_system(copy)
             series["durable_s"].append(time.monotonic() - since)
             series["failback_s"].append(came["seconds"])
-            series["held_s"].append(came["held_s"])
+            series["frozen_s"].append(came["frozen_s"])
             series["rsync_s"].append(pull(theirs))
     finally:
         os.close(copy)
@@ -163,7 +163,7 @@ def prepared(folder: Path, gbit: int, fill: Callable[[Path], None]) -> Iterator[
     with pair, link(gbit, pair.backing, folder):
         pair.fail_back()
         yield pair, theirs
-        pair.settle()
+        pair.await_acks()
         compare(pair, theirs)
 
 
@@ -208,7 +208,7 @@ def main() -> int:
         cases = run(Path(folder), arguments)
     rows = []
     for one in cases:
-        times = [one[name] for name in ("failback_s", "held_s", "durable_s", "rsync_s")]
+        times = [one[name] for name in ("failback_s", "frozen_s", "durable_s", "rsync_s")]
         faster, wire_s = round(times[3] / times[0], 1), round(one["bytes"] * 8 / one["gbit"] / 1e9, 4)
         rows.append([one["case"], f"{one['gbit']} Gb/s", *times, faster, wire_s, one["peak_mb"]])
     print(

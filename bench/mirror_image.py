@@ -77,7 +77,7 @@ def place(case: str, disks: tuple[Path, Path]) -> Iterator[Path]:
                 yield directory
         else:
             yield pair.mount
-        pair.settle()
+        pair.await_acks()
         assert differences(pair.backing, pair.copy, times=False) == [], "the copies differ"
 
 

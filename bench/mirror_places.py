@@ -36,7 +36,7 @@ class Place:
 
     folder: Path
     engines: tuple[int, ...] = ()
-    settle: Callable[[], None] = field(default=lambda: None)
+    await_acks: Callable[[], None] = field(default=lambda: None)
 
 
 @contextmanager
@@ -76,7 +76,7 @@ def place(case: str, disks: tuple[Path, Path], round_trip_ms: float = 0, seed: P
         if case != "mounted alone":
             pair.join(make_credentials(pair.base / "keys") if case.endswith("TLS") else None, ends)
         engines = (pair.primary.process.pid, pair.secondary.process.pid)
-        yield Place(pair.mount, engines, pair.settle if case != "mounted alone" else lambda: None)
+        yield Place(pair.mount, engines, pair.await_acks if case != "mounted alone" else lambda: None)
 
 
 def plant(seed: Path | None, folder: Path) -> None:

@@ -77,7 +77,7 @@ def measure(turns: int, files: int) -> Seconds:
                     began = time.perf_counter()
                     job()
                     found[case][name].append(time.perf_counter() - began)
-                at.settle()
+                at.await_acks()
     return {case: {name: min(took) for name, took in of.items()} for case, of in found.items()}
 
 

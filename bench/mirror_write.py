@@ -100,7 +100,7 @@ def writes(at: Place, into: dict[str, list[float]]) -> None:
         into["its CPU us"].append(cpu * 1e6)
         wall, _ = timed(at, 100, lambda number: _put(fd, small, number % 64 * 4096, sync=True))
         into["4 KiB + fdatasync us"].append(wall * 1e6)
-    at.settle()
+    at.await_acks()
 
 
 def _put(fd: int, data: bytes, offset: int, sync: bool = False) -> None:
@@ -122,7 +122,7 @@ def creates(at: Place, into: dict[str, list[float]]) -> None:
     wall, _ = timed(at, 300, once)
     into["creates/s"].append(1 / wall)
     shutil.rmtree(where)
-    at.settle()
+    at.await_acks()
 
 
 @contextmanager

@@ -14,7 +14,7 @@
 #define PAGE ((size_t)4096)
 
 // Room for `size` bytes, for free(). NULL if there is no memory.
-static inline char *bulk_room(size_t size)
+static inline char *bulk_alloc(size_t size)
 {
 	return aligned_alloc(PAGE, (size + PAGE - 1) / PAGE * PAGE);
 }

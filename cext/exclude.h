@@ -12,7 +12,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-#define EXCLUDE_PATH_ROOM 32768 // bytes: as long as the checksum engine takes (PATH_ROOM)
+#define EXCLUDE_PATH_BYTES 32768 // as long as the checksum engine takes (PATH_BYTES)
 
 // Whether a `[...]` matches one byte; `*end` is then behind the bracket. An unclosed `[` is an ordinary character.
 static inline bool exclude_bracket(const char *at, const char *stop, unsigned char byte, const char **end)
@@ -145,7 +145,7 @@ static inline bool exclude_moves(const char *patterns, const char *path)
 // Whether the entry at `path`, or a directory that it is in, is excluded.
 static inline bool exclude_path(const char *patterns, const char *path)
 {
-	char above[EXCLUDE_PATH_ROOM];
+	char above[EXCLUDE_PATH_BYTES];
 	size_t length = strlen(path);
 
 	if (!*patterns || length >= sizeof(above))
@@ -163,7 +163,7 @@ static inline bool exclude_path(const char *patterns, const char *path)
 // Whether `name` in `folder` is excluded; `folder` itself is not. "" is the replicated directory.
 static inline bool exclude_child(const char *patterns, const char *folder, const char *name)
 {
-	char path[EXCLUDE_PATH_ROOM];
+	char path[EXCLUDE_PATH_BYTES];
 	size_t length = strlen(folder), more = strlen(name);
 
 	if (!patterns || !*patterns || !*name || length + more + 2 > sizeof(path))

@@ -20,15 +20,15 @@
 #include <linux/magic.h>
 #include "beneath.h"
 
-#define PARTS_MAX      32
-#define PART_NAME_ROOM 65
+#define PARTS_MAX	32
+#define PART_NAME_BYTES 65
 
 struct parts {
 	int root, count; // count 0: a single directory, which is `of[0]`
 	struct part {
 		int fd;
 		dev_t dev;
-		char name[PART_NAME_ROOM];
+		char name[PART_NAME_BYTES];
 	} of[1 + PARTS_MAX]; // of[0]: the root; then the parts, sorted by name
 };
 
@@ -55,7 +55,7 @@ static inline int open_in_part(int root, const char *path, int flags)
 {
 	const char *rest = strchr(path, '/');
 	size_t length = rest ? (size_t)(rest - path) : strlen(path);
-	char name[PART_NAME_ROOM];
+	char name[PART_NAME_BYTES];
 
 	if (length >= sizeof(name)) {
 		errno = ENOENT;
@@ -99,7 +99,7 @@ static inline int part_add(struct parts *parts, const char *name)
 	struct part *part = &parts->of[parts->count + 1];
 	struct stat st;
 
-	if (parts->count == PARTS_MAX || strlen(name) >= PART_NAME_ROOM)
+	if (parts->count == PARTS_MAX || strlen(name) >= PART_NAME_BYTES)
 		return -E2BIG;
 	part->fd = part_open(parts->root, name);
 	if (part->fd < 0)

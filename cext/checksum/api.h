@@ -69,7 +69,7 @@ struct checksum_progress {
 	uint64_t files_changing; // names reported as CHECKSUM_CHANGING
 	uint64_t errors;	 // things that could not be read: the target is not equal
 	uint64_t probe_ns;	 // CHECKSUM_DIFF: how long the probe took
-	uint64_t recorded;	 // names that this run has added to the memo
+	uint64_t added_to_memo;	 // names that this run has added to the memo
 };
 
 struct checksum_error {

@@ -35,7 +35,7 @@ int apply_make(int folder, const struct entry_message *wanted)
 // Deletes an entry that is no directory; stops at the first directory.
 static int delete_flat(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
-	char *first = context; // the first directory, of NAME_ROOM bytes
+	char *first = context; // the first directory, of NAME_BYTES bytes
 
 	(void)scratch;
 	if (entry->local.mount_root) {
@@ -67,23 +67,23 @@ static int lift(int root, const char *top, int folder, const char *name)
 
 // Deletes what is in `path` until it meets a directory, whose name it appends to `path`. 1: there is one, 0: none is
 // left, -1 and errno.
-static int go_down(int root, const char *top, char path[PATH_ROOM], struct scratch *scratch)
+static int go_down(int root, const char *top, char path[PATH_BYTES], struct scratch *scratch)
 {
-	char first[NAME_ROOM];
+	char first[NAME_BYTES];
 	AUTO_CLOSE int fd = tree_open_folder(root, path);
 	int result = fd < 0 ? -1 : tree_each(fd, scratch, delete_flat, first);
 	size_t length = strlen(path);
 
 	if (result != 1)
 		return result;
-	if (length + 1 + strlen(first) >= PATH_ROOM)
+	if (length + 1 + strlen(first) >= PATH_BYTES)
 		return lift(root, top, fd, first);
 	sprintf(path + length, "/%s", first);
 	return 1;
 }
 
 // Deletes the empty directory `path`, and takes its name off `path`.
-static int go_up(int root, char path[PATH_ROOM])
+static int go_up(int root, char path[PATH_BYTES])
 {
 	char *slash = strrchr(path, '/');
 
@@ -97,7 +97,7 @@ static int go_up(int root, char path[PATH_ROOM])
 // needs no recursion and keeps no directories open.
 static int delete_tree(int root, const char *path, struct scratch *scratch)
 {
-	char at[PATH_ROOM];
+	char at[PATH_BYTES];
 	size_t top = strlen(path);
 
 	memcpy(at, path, top + 1);
@@ -113,7 +113,7 @@ static int delete_tree(int root, const char *path, struct scratch *scratch)
 
 int apply_delete(int root, int folder, const char *path, const char *name, int is_folder, struct scratch *scratch)
 {
-	char whole[PATH_ROOM];
+	char whole[PATH_BYTES];
 
 	if (is_folder) {
 		if (path_join(whole, path, name)) {
@@ -131,7 +131,7 @@ static int make_folder(int root, const char *path, const char *name, struct scra
 		       void *context)
 {
 	size_t above = name > path ? (size_t)(name - path) - 1 : 0;
-	char parent[PATH_ROOM] = "";
+	char parent[PATH_BYTES] = "";
 	struct entry entry;
 
 	memcpy(parent, path, above);
@@ -149,7 +149,7 @@ static int make_folder(int root, const char *path, const char *name, struct scra
 
 int apply_folder(int root, const char *folder, struct scratch *scratch, folder_made made, void *context)
 {
-	char path[PATH_ROOM], *slash;
+	char path[PATH_BYTES], *slash;
 	int fd = tree_open_folder(root, folder);
 
 	if (fd >= 0 || (errno != ENOENT && errno != ENOTDIR && errno != ELOOP))

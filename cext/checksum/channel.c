@@ -181,12 +181,12 @@ static int fill(struct channel *channel)
 {
 	struct run *run = channel->run;
 
-	if (channel->first && channel->first + channel->count + HEAD_SIZE + FRAME_MAX > READ_ROOM) {
+	if (channel->first && channel->first + channel->count + HEAD_SIZE + FRAME_MAX > READ_BUFFER_BYTES) {
 		memmove(channel->data, channel->data + channel->first, channel->count);
 		channel->first = 0;
 	}
 	size_t at = channel->first + channel->count;
-	ssize_t got = read(channel->in, channel->data + at, READ_ROOM - at);
+	ssize_t got = read(channel->in, channel->data + at, READ_BUFFER_BYTES - at);
 
 	if (got > 0) {
 		channel->count += (size_t)got;
@@ -322,7 +322,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 	    fcntl(channel->out, F_SETFL, channel->out_flags | O_NONBLOCK))
 		return run_fail(run, errno, "the connection cannot be used: %s", strerror(errno));
 	choose_congestion_control(channel->out);
-	channel->data = (unsigned char *)bulk_room(READ_ROOM);
+	channel->data = (unsigned char *)bulk_alloc(READ_BUFFER_BYTES);
 	if (!channel->data)
 		return run_fail(run, ENOMEM, "out of memory");
 	if (greet(channel, is_source, ids, theirs))

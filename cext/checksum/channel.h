@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Frames over a stream of bytes. A frame is {u32 length, u8 type, u8[3] 0, u64 check, payload}. The check is a hash of
-// type, place in the stream and payload, keyed for the session: a damaged, lost, repeated or moved frame ends the run.
+// type, place in the stream and payload, with a key that is new for each run. So a damaged, lost, repeated or moved
+// frame ends the run.
 #ifndef CHECKSUM_CHANNEL_H
 #define CHECKSUM_CHANNEL_H
 
@@ -8,9 +9,9 @@
 #include "bytes.h"
 #include "run.h"
 
-#define PROTOCOL_VERSION 1u
-#define CHANNEL_MAGIC	 0x314b48434d524146ull // "FARMCHK1"
-#define READ_ROOM	 (2u * FRAME_MAX)
+#define PROTOCOL_VERSION  1u
+#define CHANNEL_MAGIC	  0x314b48434d524146ull // "FARMCHK1"
+#define READ_BUFFER_BYTES (2u * FRAME_MAX)
 
 enum frame_type {
 	FRAME_HELLO = 1,

@@ -109,7 +109,7 @@ static int resize(const struct file_job *job, uint64_t old_size)
 // 0; 1 if the target's file was replaced or removed meanwhile; -1: the run has failed.
 static int job_open(struct target *target, struct file_job *job)
 {
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 	struct entry now;
 
 	if (path_join(path, job->folder->path, job->name))

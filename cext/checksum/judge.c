@@ -10,7 +10,7 @@ struct links *links_of(struct target *target, const struct listing *listing)
 {
 	const struct parts *parts = &target->run.parts;
 	const char *path = listing->folder->path;
-	char name[PART_NAME_ROOM];
+	char name[PART_NAME_BYTES];
 	size_t length = strcspn(path, "/");
 
 	if (!parts->count || length >= sizeof(name))
@@ -22,7 +22,7 @@ struct links *links_of(struct target *target, const struct listing *listing)
 
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted, uint64_t inode)
 {
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 
 	if (path_join(path, listing->folder->path, wanted->name) ||
 	    links_set(links_of(target, listing), wanted->inode, inode, path))
@@ -52,7 +52,7 @@ static int data_same(struct target *target, struct listing *listing, const struc
 		     const struct entry *mine)
 {
 	struct digest digest;
-	char text[LINK_ROOM];
+	char text[LINK_BYTES];
 
 	if (S_ISLNK(mine->meta.mode)) {
 		ssize_t length = readlinkat(listing->fd, mine->name, text, sizeof(text) - 1);
@@ -99,7 +99,7 @@ static int is_shared(struct target *target, const struct listing *listing, const
 static struct link_name *other_name(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	struct link_name *first = links_find(links_of(target, listing), wanted->inode);
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 
 	if (!first || path_join(path, listing->folder->path, wanted->name) || strcmp(first->path, path) == 0)
 		return NULL;

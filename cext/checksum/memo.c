@@ -117,18 +117,18 @@ static int load_stamps(struct memo_set *set, int fd, size_t count)
 	return 0;
 }
 
-static int path_of(const struct memo *memo, const char *end, char path[PATH_ROOM])
+static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTES])
 {
-	int length = snprintf(path, PATH_ROOM, "%s%s", memo->run->options->memo_path, end);
+	int length = snprintf(path, PATH_BYTES, "%s%s", memo->run->options->memo_path, end);
 
-	return length < 0 || (unsigned int)length >= PATH_ROOM ? -1 : 0;
+	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }
 
 // The receiver can put anything into the memos' folder, and the agent opens the memos outside of any cage. O_CREAT
 // replaces what is no regular file. -1 and errno.
 static int open_file(const struct memo *memo, const char *end, int flags)
 {
-	char path[PATH_ROOM], above[PATH_ROOM];
+	char path[PATH_BYTES], above[PATH_BYTES];
 
 	if (path_of(memo, end, path))
 		return -1;
@@ -251,7 +251,7 @@ struct digest memo_stamp(const struct memo *memo, struct digest folder, const st
 {
 	const struct local *l = &entry->local;
 	const struct meta *m = &entry->meta;
-	uint64_t words[14 + NAME_ROOM / 8] = {
+	uint64_t words[14 + NAME_BYTES / 8] = {
 	    folder.low,
 	    folder.high,
 	    l->inode,
@@ -314,7 +314,7 @@ void memo_add(struct memo *memo, const struct buffer *stamps)
 
 	if (memo->fd < 0 || stamps->failed)
 		return;
-	COUNT(memo->run, recorded, count);
+	COUNT(memo->run, added_to_memo, count);
 	HOLD_LOCK(&memo->lock);
 	for (size_t i = 0; i < count; i++) {
 		struct digest stamp;
@@ -343,7 +343,7 @@ int memo_flush(struct memo *memo)
 
 int memo_commit(struct memo *memo)
 {
-	char from[PATH_ROOM], to[PATH_ROOM];
+	char from[PATH_BYTES], to[PATH_BYTES];
 	struct run *run = memo->run;
 
 	if (memo->fd < 0)

@@ -116,9 +116,9 @@ int take_segment(struct reader *r, struct segment_request *m)
 	return m->length <= SEGMENT && m->count == (m->length + BLOCK_SIZE - 1) / BLOCK_SIZE ? 0 : -1;
 }
 
-int take_folder(struct reader *r, char folder[PATH_ROOM])
+int take_folder(struct reader *r, char folder[PATH_BYTES])
 {
-	size_t length = take_string(r, folder, PATH_ROOM);
+	size_t length = take_string(r, folder, PATH_BYTES);
 
 	return r->bad || !folder_is_good(folder, length) ? -1 : 0;
 }

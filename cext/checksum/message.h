@@ -33,14 +33,14 @@ enum segment_status {
 };
 
 struct entry_message {
-	char name[NAME_ROOM];
+	char name[NAME_BYTES];
 	uint8_t kind, attempt;
 	struct digest digest;
 	struct meta meta;
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
-	uint64_t version;	// changes with the source's inode; the target only hands it back
-	char target[LINK_ROOM]; // of a symbolic link
+	uint64_t version;	 // changes with the source's inode; the target only hands it back
+	char target[LINK_BYTES]; // of a symbolic link
 	const unsigned char *xattrs;
 	uint32_t xattrs_length;
 };
@@ -49,7 +49,7 @@ struct segment_request {
 	uint32_t request;
 	uint64_t version;
 	uint8_t flags;
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 	uint64_t offset, length;
 	const unsigned char *digests;
 	uint32_t count;
@@ -60,6 +60,6 @@ void put_entry(struct buffer *b, const struct entry *entry, uint8_t kind, unsign
 int take_entry(struct reader *r, struct entry_message *m);
 void put_segment(struct buffer *b, const struct segment_request *m);
 int take_segment(struct reader *r, struct segment_request *m);
-int take_folder(struct reader *r, char folder[PATH_ROOM]);
+int take_folder(struct reader *r, char folder[PATH_BYTES]);
 
 #endif

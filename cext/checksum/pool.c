@@ -8,8 +8,8 @@
 
 int scratch_make(struct scratch *scratch)
 {
-	scratch->data = (unsigned char *)bulk_room(IO_SIZE);
-	scratch->names = (unsigned char *)bulk_room(NAMES_SIZE);
+	scratch->data = (unsigned char *)bulk_alloc(IO_SIZE);
+	scratch->names = (unsigned char *)bulk_alloc(NAMES_SIZE);
 	scratch->out = calloc(1, sizeof(*scratch->out));
 	scratch->more = calloc(1, sizeof(*scratch->more));
 	if (scratch->data && scratch->names && scratch->out && scratch->more)

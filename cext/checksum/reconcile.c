@@ -44,7 +44,7 @@ static int create(struct target *target, struct listing *listing, const struct e
 	    (target_changes(target) || apply_make(listing->fd, wanted) || tree_stat(listing->fd, wanted->name, &mine)))
 		return target_fail(target, errno, "creating", listing->folder->path, wanted->name);
 	if (S_ISDIR(wanted->meta.mode)) {
-		char path[PATH_ROOM];
+		char path[PATH_BYTES];
 
 		// The directory gets its contents and metadata when it is listed itself. Ask for that listing here: the
 		// directory may be newer than the source's walk.
@@ -107,7 +107,7 @@ static int report_hard_links(struct target *target, struct listing *listing, con
 			     int differs)
 {
 	struct link_name *inode = links_find(links_of(target, listing), wanted->inode);
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 
 	if (!inode)
 		return 0;

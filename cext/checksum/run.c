@@ -67,7 +67,7 @@ int run_stopping(struct run *run)
 
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name)
 {
-	char path[PATH_ROOM + NAME_ROOM];
+	char path[PATH_BYTES + NAME_BYTES];
 	int length = snprintf(path, sizeof(path), "%s%s%s", folder, *folder && *name ? "/" : "", name);
 	uint32_t head[3] = {(uint32_t)length, finding, (uint32_t)code};
 	struct iovec parts[2] = {{head, sizeof(head)}, {path, (size_t)length}};

@@ -16,9 +16,9 @@
 #define SEGMENT	   (8u << 20) // bytes of a file that one request compares
 #define SMALL_FILE (1u << 20) // contents up to this size are part of the directory's digest
 #define WINDOW	   32u	      // most requests under way
-#define PATH_ROOM  32768u     // the longest path below the directory, its 0 included
-#define LINK_ROOM  4096u      // the longest text of a symbolic link, its 0 included
-#define NAME_ROOM  256u
+#define PATH_BYTES 32768u     // the longest path below the directory, its 0 included
+#define LINK_BYTES 4096u      // the longest text of a symbolic link, its 0 included
+#define NAME_BYTES 256u
 #define XATTRS_MAX (256u << 10) // of one inode, all together
 #define ROUNDS	   3		// most listings of a directory that keeps changing
 

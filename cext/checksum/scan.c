@@ -104,12 +104,12 @@ static struct digest entry_digest(const struct secret *secret, const struct entr
 
 	// Both sides know that it is unchanged since it was equal, so nothing else need be hashed.
 	if (found->kind == CONTENT_KNOWN) {
-		unsigned char known[NAME_ROOM + 8] = {CONTENT_KNOWN, (unsigned char)found->attempt};
+		unsigned char known[NAME_BYTES + 8] = {CONTENT_KNOWN, (unsigned char)found->attempt};
 
 		memcpy(known + 8, entry->name, entry->name_length);
 		return digest_of(secret, known, 8 + entry->name_length);
 	}
-	uint64_t words[12 + NAME_ROOM / 8] = {
+	uint64_t words[12 + NAME_BYTES / 8] = {
 	    (uint64_t)m->mode << 32 | m->uid,
 	    (uint64_t)m->gid << 32 | m->mtime_ns,
 	    (uint64_t)m->mtime_s,

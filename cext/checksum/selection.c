@@ -35,7 +35,7 @@ void selection_free(struct selection *selection)
 
 int selection_has(const struct selection *selection, const char *folder, const char *name)
 {
-	char path[PATH_ROOM];
+	char path[PATH_BYTES];
 	size_t length;
 
 	if (!selection->active || selection->everything || !*name)
@@ -55,13 +55,13 @@ int selection_folders(const struct checksum_options *options, int (*each)(void *
 		      void *context)
 {
 	const char *path = options->only, *end = path + options->only_bytes;
-	char folder[PATH_ROOM];
+	char folder[PATH_BYTES];
 
 	for (; path < end; path += strlen(path) + 1) {
 		size_t length = strlen(path);
 		const char *slash;
 
-		if (length >= PATH_ROOM)
+		if (length >= PATH_BYTES)
 			continue;
 		memcpy(folder, path, length + 1);
 		// "a/b/" gives "a/b", the directory itself; "a/b" gives "a".

@@ -68,7 +68,7 @@ static void push_children(struct source *source, const char *folder, struct chil
 {
 	while (children) {
 		struct child *next = children->next;
-		char path[PATH_ROOM];
+		char path[PATH_BYTES];
 
 		if (path_join(path, folder, children->name))
 			send_trouble(source, folder, children->name, ENAMETOOLONG);
@@ -83,7 +83,7 @@ static void push_children(struct source *source, const char *folder, struct chil
 static void send_parent(struct source *source, const char *folder, struct buffer *body)
 {
 	struct scan forced = {.force = 1};
-	char parent[PATH_ROOM], *slash;
+	char parent[PATH_BYTES], *slash;
 
 	memcpy(parent, folder, strlen(folder) + 1);
 	slash = strrchr(parent, '/');

@@ -11,7 +11,7 @@ struct request {
 	uint32_t number;
 	uint32_t probe_bytes;
 	unsigned char *digests;
-	char folder[PATH_ROOM];
+	char folder[PATH_BYTES];
 	struct segment_request segment;
 };
 

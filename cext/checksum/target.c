@@ -52,7 +52,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 
 static int take_scan(struct target *target, struct reader *body)
 {
-	char folder[PATH_ROOM];
+	char folder[PATH_BYTES];
 	struct scan_job *job;
 
 	if (take_folder(body, folder))
@@ -74,7 +74,7 @@ static int take_scan(struct target *target, struct reader *body)
 
 static int take_trouble(struct target *target, struct reader *body)
 {
-	char folder[PATH_ROOM], name[NAME_ROOM];
+	char folder[PATH_BYTES], name[NAME_BYTES];
 	uint32_t finding = take_u32(body), code = take_u32(body);
 
 	if (take_folder(body, folder) || (take_string(body, name, sizeof(name)) && !name_is_good(name, strlen(name))) ||

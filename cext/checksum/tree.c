@@ -79,7 +79,7 @@ int folder_is_good(const char *folder, size_t length)
 {
 	const char *at = folder, *end = folder + length;
 
-	if (length >= PATH_ROOM)
+	if (length >= PATH_BYTES)
 		return 0;
 	while (length) {
 		const char *slash = memchr(at, '/', (size_t)(end - at));
@@ -238,9 +238,9 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 	return moved;
 }
 
-int path_join(char to[PATH_ROOM], const char *folder, const char *name)
+int path_join(char to[PATH_BYTES], const char *folder, const char *name)
 {
-	int length = snprintf(to, PATH_ROOM, "%s%s%s", folder, *folder && *name ? "/" : "", name);
+	int length = snprintf(to, PATH_BYTES, "%s%s%s", folder, *folder && *name ? "/" : "", name);
 
-	return length < 0 || (unsigned int)length >= PATH_ROOM ? -1 : 0;
+	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }

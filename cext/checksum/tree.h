@@ -63,7 +63,7 @@ int tree_each_expected(int folder, struct scratch *scratch, const struct tree_vi
 int tree_names(int folder, struct scratch *scratch, int (*visit)(void *context, int folder, const char *name),
 	       void *context);
 // Writes "folder/name" to `to`; a `folder` or `name` of "" is left out. -1 if it does not fit.
-int path_join(char to[PATH_ROOM], const char *folder, const char *name);
+int path_join(char to[PATH_BYTES], const char *folder, const char *name);
 
 // From now on this read-only descriptor shows what the disk has. After a failed write the page cache shows data that
 // the disk lacks. Where a file system cannot read past its cache, nothing changes.

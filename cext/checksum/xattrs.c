@@ -66,7 +66,7 @@ static int read_one(const char *path, int follow, const char *name, struct buffe
 
 int xattrs_read(int fd, const char *name, struct buffer *to)
 {
-	char names[LIST_MAX], path[sizeof(struct proc_path) + NAME_ROOM];
+	char names[LIST_MAX], path[sizeof(struct proc_path) + NAME_BYTES];
 	// Without `name`, `fd` is usually an open regular file that has no attributes. Then this one call is enough.
 	ssize_t length = name ? -1 : flistxattr(fd, names, LIST_MAX);
 
@@ -89,7 +89,7 @@ int xattrs_read(int fd, const char *name, struct buffer *to)
 int xattrs_are_good(const unsigned char *data, size_t length)
 {
 	struct reader r = {data, data + length, 0};
-	char name[NAME_ROOM];
+	char name[NAME_BYTES];
 
 	if (length > XATTRS_MAX)
 		return 0;
@@ -122,7 +122,7 @@ struct digest xattrs_digest(const struct secret *secret, const struct buffer *xa
 static int has_name(const struct buffer *xattrs, const char *wanted)
 {
 	struct reader r = read_buffer(xattrs);
-	char name[NAME_ROOM];
+	char name[NAME_BYTES];
 
 	while (xattrs->used && r.at < r.end && !r.bad) {
 		take_string(&r, name, sizeof(name));
@@ -136,7 +136,7 @@ static int has_name(const struct buffer *xattrs, const char *wanted)
 int xattrs_write(int fd, const struct buffer *wanted)
 {
 	struct reader r = read_buffer(wanted);
-	char names[LIST_MAX], name[NAME_ROOM];
+	char names[LIST_MAX], name[NAME_BYTES];
 	ssize_t length = list(proc_path(fd).text, 1, names);
 
 	if (length < 0)

@@ -10,7 +10,7 @@ int send_ack(struct receiver *receiver, int kind, uint64_t seq, int op, int code
 	size_t sent = 0;
 	int error = 0;
 
-	ack.sum = wire_ack_sum(receiver->config->session, &ack);
+	ack.sum = wire_ack_sum(receiver->config->stream_id, &ack);
 	atomic_fetch_add(&receiver->acks_sent, 1);
 	HOLD_LOCK(&receiver->send_lock);
 	while (!error && (sent < sizeof(ack) || transport_pending(&receiver->transport))) {

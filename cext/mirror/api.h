@@ -5,7 +5,7 @@
 
 #include <stdint.h>
 
-enum mirror_ack {
+enum mirror_ack_mode {
 	MIRROR_STRICT,
 	MIRROR_BARRIER,
 	MIRROR_ASYNC
@@ -22,17 +22,17 @@ enum mirror_state {
 
 enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
-	// These events say what a change is about to touch (dirty.c). A zone gets one coarse event between two
+	// These events say what a change is about to touch (dirty.c). An extent gets one coarse event between two
 	// checkpoints, and the change waits for mirror_confirm(number). While the peer is away, changes also get fine
 	// events.
-	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to zones
+	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to extents
 	MIRROR_EVENT_INODE,	       // attributes of `handle`
 	MIRROR_EVENT_NAMES,	       // names in the directory `handle`, and its files up to 1 MiB
 	MIRROR_EVENT_OVERFLOW,	       // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,       // everything that events up to `offset` named is on both disks
 	MIRROR_EVENT_WHOLE,	       // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
 	MIRROR_EVENT_NAME,	       // the name `text` in the directory `handle`, and what is below
-	MIRROR_EVENT_ANNOUNCING_AGAIN, // the answer to mirror_announce_again: from here on every zone is reported again
+	MIRROR_EVENT_ANNOUNCING_AGAIN, // answers mirror_announce_again: from here on each extent is reported again
 	MIRROR_EVENT_ATTACHED,	       // a peer is attached: the copies were equal, and later changes go to both
 	MIRROR_EVENT_DISK_FAILED,      // this node's disk failed; text = why
 	MIRROR_EVENT_SLOW	       // changes wait for the peer's disk, which is slow or full
@@ -63,7 +63,7 @@ struct mirror_config {
 	const char *mount_point; // applications see it through bind mounts, which Python makes
 	const char *excluded;	 // patterns not replicated, one a line (exclude.h)
 	int workers;
-	int ack;	    // enum mirror_ack
+	int ack_mode;	    // enum mirror_ack_mode
 	int state;	    // enum mirror_state at the start: alone or undecided
 	uint32_t peer_ms;   // the peer is lost after this silence, or if its disk is busy three times as long
 	uint64_t lag_bytes; // while more than this is unacknowledged, every change waits
@@ -99,8 +99,8 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 // Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. Then mirror_free() must follow.
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
-// Sends every change to the peer from now on, whose copy must be equal. `session` is new for each connection.
-int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t session, uint64_t epoch);
+// Sends every change to the peer from now on, whose copy must be equal. `stream_id` is new for each connection.
+int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them and all later changes fail.
 int mirror_go_alone(struct mirror *fs);
@@ -125,7 +125,7 @@ int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room)
 // change waits for the same thread to confirm its event.
 int mirror_checkpoint(struct mirror *fs);
 void mirror_confirm(struct mirror *fs, uint64_t number);
-// Makes the data path report every zone again. MIRROR_EVENT_ANNOUNCING_AGAIN marks the moment, between two changes,
+// Makes the data path report every extent again. MIRROR_EVENT_ANNOUNCING_AGAIN marks the moment, between two changes,
 // from which it does. The thread that confirms events must not call this either.
 void mirror_announce_again(struct mirror *fs);
 void mirror_read_stats(struct mirror *fs, struct mirror_stats *stats);
@@ -159,10 +159,10 @@ struct receiver_config {
 	int fd;
 	struct mirror_tls *tls;
 	int stop_fd; // the receiver ends when this is readable
-	uint64_t session;
+	uint64_t stream_id;
 	uint64_t epoch;
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
-	int records;	      // folder in which the file "untrusted" is made when this node's disk fails; or -1
+	int receiver_folder;  // folder in which the file "untrusted" is made when this node's disk fails; or -1
 };
 
 struct receiver_result {
@@ -173,7 +173,7 @@ struct receiver_result {
 
 struct confine_config {
 	int root;	      // the replicated directory; afterwards the descriptor refers to a copy of its mount
-	int records;	      // a second directory that stays writable, or -1
+	int receiver_folder;  // a second directory that stays writable, or -1
 	const char *readable; // paths that stay visible, read-only, one a line
 };
 

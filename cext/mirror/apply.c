@@ -36,7 +36,7 @@ static int part_of(const struct job *job)
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
 	const char *patterns = job->receiver->config->excluded, *above = dir->path ? dir->path : "";
-	char path[EXCLUDE_PATH_ROOM];
+	char path[EXCLUDE_PATH_BYTES];
 
 	if (!patterns || !*name)
 		return false;

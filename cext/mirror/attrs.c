@@ -236,7 +236,7 @@ void do_getxattr(struct worker *worker)
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
 	uint32_t room = in->size < 65536 ? in->size : 65536;
 	const char *name = (const char *)(in + 1);
-	char *value = worker->room;
+	char *value = worker->reply_buffer;
 	ssize_t size;
 	int fd;
 
@@ -272,7 +272,7 @@ void do_listxattr(struct worker *worker)
 	const struct fuse_getxattr_in *in = (const void *)worker->body;
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
 	uint32_t room = in->size;
-	char *list = worker->room;
+	char *list = worker->reply_buffer;
 	int fd = inode_get(worker->fs, inode);
 	ssize_t size = fd < 0 ? fd : inode_listxattr(fd, list, 65536);
 

@@ -15,7 +15,7 @@
 
 int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count, uint8_t *digests)
 {
-	char *buffer = bulk_room(block);
+	char *buffer = bulk_alloc(block);
 	int done = 0;
 
 	if (!buffer)

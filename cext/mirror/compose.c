@@ -35,7 +35,7 @@ static int own_namespace(struct composing *all)
 
 static int put(struct composing *all, int number)
 {
-	char at[sizeof(PLACE) + PART_NAME_ROOM + 1];
+	char at[sizeof(PLACE) + PART_NAME_BYTES + 1];
 
 	all->doing = "putting a directory into the root";
 	snprintf(at, sizeof(at), PLACE "/%s", all->names[number]);

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // The cage of the process that applies what the peer sends. After mirror_confine() it sees a file system of its own:
 // read-only copies of what programs need, a small scratch, and of /proc only what confine.py names. Most of /proc
-// would lead to the host's files. The process reaches the replicated directory and its records only through descriptors
-// that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All of its mounts are
-// nodev. It loses its descriptors of other files. The process keeps the capabilities that it needs to create files with
-// any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there for attributes trusted.* and security.*, but
-// allows much more, so a seccomp filter refuses every system call that is not on a list (callfilter.c). Nothing of this
-// can be undone. The process has its own PID namespace from its start (confine.py).
+// would lead to the host's files. The process reaches the replicated directory and its own folder only through
+// descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All of its
+// mounts are nodev. It loses its descriptors of other files. The process keeps the capabilities that it needs to create
+// files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there for attributes trusted.* and
+// security.*, but allows much more, so a seccomp filter refuses every system call that is not on a list (callfilter.c).
+// Nothing of this can be undone. The process has its own PID namespace from its start (confine.py).
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -108,7 +108,7 @@ static int give_up_files(const struct confine_config *config)
 	for (struct dirent *entry; !error && (entry = readdir(list));) {
 		int fd = entry->d_name[0] == '.' ? -1 : atoi(entry->d_name);
 
-		if (fd >= 0 && fd != config->root && fd != config->records && fd != empty && fd != dirfd(list))
+		if (fd >= 0 && fd != config->root && fd != config->receiver_folder && fd != empty && fd != dirfd(list))
 			error = give_up(fd, empty);
 	}
 	if (list)
@@ -224,8 +224,8 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 		// A root over several directories already consists of such copies.
 		code = has_parts(config->root) ? 0 : replace_with_copy(config->root);
 	}
-	if (!code && config->records >= 0)
-		code = replace_with_copy(config->records);
+	if (!code && config->receiver_folder >= 0)
+		code = replace_with_copy(config->receiver_folder);
 	if (!code) {
 		doing = "making a mount namespace";
 		code = leave_mount_namespace();

@@ -33,7 +33,7 @@ static int start_worker(struct mirror *fs)
 	if (!worker)
 		return error;
 	worker->fs = fs;
-	worker->memory = bulk_room(DEVICE_ROOM);
+	worker->memory = bulk_alloc(REQUEST_BUFFER_BYTES);
 	worker->device = worker->memory ? device_clone(fs) : -ENOMEM;
 	error = worker->device < 0 ? worker->device : 0;
 	fs->devices[fs->workers] = worker->device;
@@ -61,7 +61,7 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	fs->patterns = strdup(config->excluded ? config->excluded : "");
 	fs->root_fd = fcntl(config->backing, F_DUPFD_CLOEXEC, 3);
 	fs->state = config->state;
-	fs->ack = config->ack;
+	fs->ack_mode = config->ack_mode;
 	fs->report_round = 1;
 	fs->transport.fd = -1;
 	fs->device = -1;
@@ -120,7 +120,7 @@ static void end_threads(struct mirror *fs)
 	if (!fs->threads_on)
 		return;
 	pthread_join(fs->sender, NULL);
-	pthread_join(fs->acks, NULL);
+	pthread_join(fs->ack_thread, NULL);
 	close(fs->transport.fd);
 	fs->transport.fd = -1;
 	fs->ack_have = 0;
@@ -167,26 +167,26 @@ static void forget_times(struct mirror *fs)
 	}
 }
 
-static int check_session(struct mirror *fs, uint64_t session)
+static int check_stream_id(struct mirror *fs, uint64_t stream_id)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	if (fs->state == MIRROR_PAIRED)
 		return -EISCONN;
-	return !session || session == fs->session ? -EINVAL : 0;
+	return !stream_id || stream_id == fs->stream_id ? -EINVAL : 0;
 }
 
 // Returns the suspended operations. The caller may answer them, because the resync has sent their changes to the peer.
-static struct pending *begin_session(struct mirror *fs, struct transport transport, uint64_t session, uint64_t epoch,
-				     int *code)
+static struct pending *begin_stream(struct mirror *fs, struct transport transport, uint64_t stream_id, uint64_t epoch,
+				    int *code)
 {
 	struct pending *list;
 
-	// Between two changes, so that no change has frames in two sessions.
+	// Between two changes, so that no change has frames in two streams.
 	HOLD_WRITE_LOCK(&fs->changes_lock);
 	HOLD_LOCK(&fs->stream_lock);
 	forget_times(fs);
 	fs->transport = transport;
-	fs->session = session;
+	fs->stream_id = stream_id;
 	fs->epoch = epoch;
 	fs->seq = 0;
 	fs->report_round++;
@@ -196,16 +196,16 @@ static struct pending *begin_session(struct mirror *fs, struct transport transpo
 	event_say(fs, MIRROR_EVENT_ATTACHED, 0, "");
 	*code = thread_start(&fs->sender, peer_sender, fs);
 	if (!*code)
-		*code = thread_start(&fs->acks, peer_acks, fs);
+		*code = thread_start(&fs->ack_thread, peer_acks, fs);
 	fs->threads_on = !*code;
 	if (*code)
 		fs->state = MIRROR_UNDECIDED;
 	return list;
 }
 
-int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t session, uint64_t epoch)
+int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch)
 {
-	int code = check_session(fs, session);
+	int code = check_stream_id(fs, stream_id);
 
 	if (code)
 		return code;
@@ -214,7 +214,7 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t se
 	if (fd < 0)
 		return -errno;
 	transport_prepare(fd);
-	peer_finish(fs, begin_session(fs, (struct transport){fd, tls}, session, epoch, &code), 0);
+	peer_finish(fs, begin_stream(fs, (struct transport){fd, tls}, stream_id, epoch, &code), 0);
 	return code;
 }
 

@@ -25,21 +25,21 @@
 #include "inode.h"
 #include "transport.h"
 #include "wire.h"
-#include "zones.h"
+#include "extents.h"
 
-#define MAX_WRITE   (1 << 20)
-#define DEVICE_ROOM (MAX_WRITE + 65536)
-#define MAX_WORKERS 64
-#define STRIPES	    256
-#define EVENT_RING  16384
-#define MAX_SIZE    ((1ull << 44) - 4096) // largest file, as on ext4: so both nodes' file systems can hold it
+#define MAX_WRITE	     (1 << 20)
+#define REQUEST_BUFFER_BYTES (MAX_WRITE + 65536)
+#define MAX_WORKERS	     64
+#define STRIPES		     256
+#define EVENT_RING	     16384
+#define MAX_SIZE	     ((1ull << 44) - 4096) // largest file, as on ext4: so both nodes' file systems can hold it
 
 #define INODE_BUCKETS (1 << 18)
 #define NAME_BUCKETS  (1 << 17)
 
 struct reported {	   // what events have reported of one inode
 	bool inode, whole; // its attributes; all of it
-	struct zone_set zones;
+	struct extent_set extents;
 };
 
 struct inode {
@@ -51,7 +51,7 @@ struct inode {
 	uint64_t lookups;		      // look-ups that the kernel has not forgotten yet
 	uint64_t refs;			      // references from children and from the list of times; under stream_lock
 	uint64_t fid;			      // the inode's number in frames
-	uint64_t bound;			      // the session in which the peer knows `fid`
+	uint64_t bound;			      // id of the stream in which the peer knows `fid`
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
 	atomic_int path_fd; // O_PATH, or -1: opened by handle when needed. adopt() sets it once; others only use it
@@ -121,7 +121,7 @@ struct mirror {
 	int devices[MAX_WORKERS]; // each worker's own descriptor of the mount
 	struct parts parts;
 	uint64_t mount_id; // of our own mount, so that no other at the same place is unmounted
-	pthread_t threads[MAX_WORKERS], sender, acks, clock;
+	pthread_t threads[MAX_WORKERS], sender, ack_thread, clock;
 	// The mount is ending, and no change may begin any more. change_begin() reads this with changes_lock held.
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
@@ -139,16 +139,17 @@ struct mirror {
 	// thread holds it for writing.
 	pthread_rwlock_t changes_lock;
 
-	pthread_mutex_t stream_lock; // guards the fields below, except the atomics, `ack_*` and `events`
+	// Guards the fields below, except the atomics, `ack_bytes`, `ack_have` and `events`.
+	pthread_mutex_t stream_lock;
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;
 	bool frozen; // no change begins: see mirror_freeze
-	int state, ack;
+	int state, ack_mode;
 	struct transport transport;
 	char ack_bytes[256 * sizeof(struct ack)];
 	size_t ack_have;
 	_Atomic uint64_t write_ns, sync_ns; // moving averages
 	_Atomic uint64_t disk_reported_ns;  // time of the last event that said that this node's disk fails
-	uint64_t session;		    // names the connection to the peer; new for each
+	uint64_t stream_id;		    // a random number, new for each stream
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// the last frame that was sent
 	uint64_t lag_bytes, lag_frames; // sent, and not applied yet
@@ -163,7 +164,7 @@ struct mirror {
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
 	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk
 	struct inode *times;	       // whose modification times must be sent
-	uint64_t report_round;	       // rises whenever the data path must report all zones again (dirty.c)
+	uint64_t report_round;	       // rises whenever the data path must report all extents again (dirty.c)
 	struct inode **names;	       // hash table for tree_find
 	struct mirror_stats stats;     // `requests` grows without the lock
 
@@ -173,8 +174,8 @@ struct mirror {
 struct worker {
 	struct mirror *fs;
 	int device;
-	char *memory; // the request is read into this, so that the data of a write begins on a page
-	char *room;   // where a reply is built, behind the names in the request
+	char *memory;	    // the request is read into this, so that the data of a write begins on a page
+	char *reply_buffer; // where a reply is built, behind the names in the request
 	struct fuse_in_header *in;
 	const char *body; // after the header
 };
@@ -225,7 +226,7 @@ struct change {
 	uint64_t checkpoint;
 };
 void stream_change(struct mirror *fs, struct change *change);
-// Whether the peer lacks this file: it had no name when the session began, so the resync did not copy it.
+// Whether the peer lacks this file: it had no name when the stream began, so the resync did not copy it.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
 // The rest with stream_lock held.
 void stream_change_locked(struct mirror *fs, struct change *change);

@@ -30,7 +30,7 @@ static const uint32_t wanted = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_DONT_MAS
 
 static int shake_hands(struct mirror *fs, char *buffer)
 {
-	ssize_t size = read(fs->device, buffer, DEVICE_ROOM);
+	ssize_t size = read(fs->device, buffer, REQUEST_BUFFER_BYTES);
 	struct fuse_in_header *in = (struct fuse_in_header *)buffer;
 	struct fuse_init_in *init = (struct fuse_init_in *)(in + 1);
 	struct {
@@ -78,7 +78,7 @@ int device_unmount(struct mirror *fs, int flags)
 int device_mount(struct mirror *fs, char *error, int error_size)
 {
 	char options[128];
-	AUTO_FREE char *buffer = malloc(DEVICE_ROOM);
+	AUTO_FREE char *buffer = malloc(REQUEST_BUFFER_BYTES);
 	int code;
 
 	fs->device = open("/dev/fuse", O_RDWR | O_CLOEXEC);
@@ -201,7 +201,7 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 	worker->in = (struct fuse_in_header *)request;
 	worker->body = request + sizeof(*worker->in);
 	// The reply is built here. It may overwrite a write's data, but no name: names lie earlier in the buffer.
-	worker->room = worker->memory + 3 * PAGE;
+	worker->reply_buffer = worker->memory + 3 * PAGE;
 	request[size] = 0;
 	serve(worker);
 }
@@ -234,7 +234,7 @@ void *device_worker(void *context)
 	prctl(PR_SET_NAME, "mirror-fuse");
 	inode_thread_start();
 	while (!atomic_load(&fs->leaving)) {
-		ssize_t size = read(worker->device, request, DEVICE_ROOM - PAGE);
+		ssize_t size = read(worker->device, request, REQUEST_BUFFER_BYTES - PAGE);
 
 		if (size >= (ssize_t)sizeof(struct fuse_in_header))
 			dispatch(worker, request, (size_t)size);

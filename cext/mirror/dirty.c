@@ -2,9 +2,9 @@
 // Reports to the activity log, before each change, what the change may touch.
 //
 // *Coarse* events name 16 MiB of a file, its attributes, all of it, or a directory. A change waits until its coarse
-// event is durable. Each zone gets only one coarse event between two checkpoints. A directory's event covers its names
-// and the small files in it, so making a thousand files costs one event. After a crash everything that coarse events
-// named is compared.
+// event is durable. Each extent gets only one coarse event between two checkpoints. A directory's event covers its
+// names and the small files in it, so making a thousand files costs one event. After a crash everything that coarse
+// events named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, or one name. They come in addition while the peer is away, and
 // no change waits for them. If this node did not crash, a resync sends only what the fine events name.
@@ -33,7 +33,7 @@ static void forget_old_reports(struct mirror *fs, struct inode *inode)
 	inode->names_reported = false;
 	for (int coarse = 0; coarse < 2; coarse++) {
 		inode->reported[coarse].inode = inode->reported[coarse].whole = false;
-		zones_clear(&inode->reported[coarse].zones);
+		extents_clear(&inode->reported[coarse].extents);
 	}
 }
 
@@ -80,7 +80,7 @@ static void report_range_once(struct mirror *fs, struct inode *inode, bool coars
 	int shift = coarse ? COARSE_SHIFT : FINE_SHIFT;
 	uint64_t first = offset >> shift, last = (offset + (length ? length - 1 : 0)) >> shift;
 
-	if (zones_mark(&inode->reported[coarse].zones, first, last))
+	if (extents_mark(&inode->reported[coarse].extents, first, last))
 		put_event(fs, MIRROR_EVENT_DATA, inode, coarse, first << shift, (last - first + 1) << shift);
 }
 

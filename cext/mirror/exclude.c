@@ -30,7 +30,7 @@ static bool path_of(struct mirror *fs, struct inode *inode, const char *name, ch
 static bool ask(struct mirror *fs, struct inode *parent, const char *name,
 		bool (*about)(const char *patterns, const char *path))
 {
-	char path[EXCLUDE_PATH_ROOM];
+	char path[EXCLUDE_PATH_BYTES];
 
 	// If the path is too long for the buffer, only `name` is matched against the patterns.
 	if (!*fs->patterns)

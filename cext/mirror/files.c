@@ -47,12 +47,13 @@ void do_read(struct worker *worker)
 	uint32_t size = in->size < MAX_WRITE ? in->size : MAX_WRITE;
 	int fd = inode_open(worker->fs, inode, false);
 	// The kernel takes a short answer for the end of the file, and shrinks the file to it.
-	ssize_t got = fd < 0 ? fd : read_fully(fd, worker->room, size, in->offset);
+	ssize_t got = fd < 0 ? fd : read_fully(fd, worker->reply_buffer, size, in->offset);
 
 	if (fd >= 0 && got < 0)
 		got = -errno;
 	inode_put(inode, fd);
-	reply(worker, got < 0 ? event_after_io(worker->fs, (int)got) : 0, worker->room, got < 0 ? 0 : (size_t)got);
+	reply(worker, got < 0 ? event_after_io(worker->fs, (int)got) : 0, worker->reply_buffer,
+	      got < 0 ? 0 : (size_t)got);
 }
 
 // Whether the caller is in the file's group. Then the set-group-ID bit may stay, unless the group may execute the file.
@@ -104,7 +105,7 @@ static void send_data(struct mirror *fs, struct inode *inode, uint64_t offset, c
 // The local write failed, but the peer has the data already. Sends the peer what the local file really holds.
 static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t offset, size_t size)
 {
-	AUTO_FREE char *data = bulk_room(size ? size : 1);
+	AUTO_FREE char *data = bulk_alloc(size ? size : 1);
 	ssize_t got = data ? read_fully(fd, data, size, offset) : -1;
 	// If the disk cannot read the range either, only the peer has these contents. Do not drop the peer then: it
 	// must stay in sync, so that it can take over. An XFS that has shut down does not even tell a size.

@@ -154,8 +154,8 @@ static void destroy(struct mirror *fs, struct inode *inode)
 		close(inode->path_fd);
 		atomic_fetch_sub(&fs->open_paths, 1);
 	}
-	zones_free(&inode->reported[0].zones);
-	zones_free(&inode->reported[1].zones);
+	extents_free(&inode->reported[0].extents);
+	extents_free(&inode->reported[1].extents);
 	free(inode);
 }
 
@@ -273,8 +273,8 @@ void inodes_free(struct mirror *fs)
 			if (inode->path_fd >= 0 && inode != fs->root)
 				close(inode->path_fd);
 			free(inode->name);
-			zones_free(&inode->reported[0].zones);
-			zones_free(&inode->reported[1].zones);
+			extents_free(&inode->reported[0].extents);
+			extents_free(&inode->reported[1].extents);
 			free(inode);
 		}
 	}

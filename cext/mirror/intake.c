@@ -71,7 +71,7 @@ static int apply_when_room(struct receiver *receiver, struct intake *intake, con
 
 static int apply_one(struct receiver *receiver, struct intake *intake, const struct frame *frame, const char *payload)
 {
-	const char *wrong = wire_check_payload(frame, payload, receiver->config->session);
+	const char *wrong = wire_check_payload(frame, payload, receiver->config->stream_id);
 	char why[160];
 	int error;
 

@@ -85,8 +85,9 @@ static void list(struct worker *worker, bool plus)
 	if (dir >= 0 && lseek(dir, (off_t)in->offset, SEEK_SET) < 0)
 		used = -errno;
 	else if (dir >= 0)
-		used = fill(worker, dir, plus, worker->room, room);
-	reply(worker, used < 0 ? event_after_io(worker->fs, (int)used) : 0, worker->room, used < 0 ? 0 : (size_t)used);
+		used = fill(worker, dir, plus, worker->reply_buffer, room);
+	reply(worker, used < 0 ? event_after_io(worker->fs, (int)used) : 0, worker->reply_buffer,
+	      used < 0 ? 0 : (size_t)used);
 }
 
 void do_readdir(struct worker *worker)

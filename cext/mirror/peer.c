@@ -136,7 +136,7 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 {
 	char why[96];
 
-	if (ack->magic != ACK_MAGIC || ack->sum != wire_ack_sum(fs->session, ack) || ack->seq > fs->seq) {
+	if (ack->magic != ACK_MAGIC || ack->sum != wire_ack_sum(fs->stream_id, ack) || ack->seq > fs->seq) {
 		peer_lost(fs, EPROTO, "the peer sent something that is no acknowledgement of ours");
 		return;
 	}

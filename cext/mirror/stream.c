@@ -138,10 +138,10 @@ static bool must_wait(const struct mirror *fs, enum wait_for wait)
 	case WAIT_IF_BEHIND: // as on a disk, where only an fsync promises that a name is there after a crash
 		return behind;
 	case WAIT_WRITE:
-		return fs->ack == MIRROR_STRICT || behind;
+		return fs->ack_mode == MIRROR_STRICT || behind;
 	case WAIT_RENAME:
 	case WAIT_SYNC:
-		return fs->ack != MIRROR_ASYNC || behind;
+		return fs->ack_mode != MIRROR_ASYNC || behind;
 	}
 	return true;
 }
@@ -187,11 +187,11 @@ static void send_frame(struct mirror *fs, struct frame *frame, const struct chan
 	frame->magic = WIRE_MAGIC;
 	frame->seq = ++fs->seq;
 	frame->epoch = fs->epoch;
-	frame->sum = wire_frame_sum(fs->session, frame, hash);
+	frame->sum = wire_frame_sum(fs->stream_id, frame, hash);
 	for (int i = 0; i < count; i++)
 		parts[i + 1] = payload[i];
 	expect_ack(fs, change, (uint32_t)sizeof(*frame) + frame->size, waits);
-	// expect_ack() drops the peer if memory is short. Do not queue the frame then: the next session would send it
+	// expect_ack() drops the peer if memory is short. Do not queue the frame then: the next stream would send it
 	// first.
 	if (fs->state == MIRROR_PAIRED)
 		send_or_queue(fs, parts, count + 1, frame->flags & WIRE_WANT_ACK);
@@ -199,7 +199,7 @@ static void send_frame(struct mirror *fs, struct frame *frame, const struct chan
 
 static bool is_known(const struct mirror *fs, const struct inode *inode)
 {
-	return inode == fs->root || inode->bound == fs->session;
+	return inode == fs->root || inode->bound == fs->stream_id;
 }
 
 bool stream_lacks(struct mirror *fs, const struct inode *inode)
@@ -222,8 +222,8 @@ void stream_bind(struct mirror *fs, struct inode *inode)
 	frame.other = inode->fid;
 	frame.name_len = frame.size = (uint32_t)strlen(inode->name);
 	name = (struct iovec){inode->name, frame.size};
-	inode->bound = fs->session;
-	send_frame(fs, &frame, NULL, &name, 1, wire_hash(fs->session, inode->name, frame.size));
+	inode->bound = fs->stream_id;
+	send_frame(fs, &frame, NULL, &name, 1, wire_hash(fs->stream_id, inode->name, frame.size));
 }
 
 void stream_unbind(struct mirror *fs, struct inode *inode)
@@ -233,21 +233,21 @@ void stream_unbind(struct mirror *fs, struct inode *inode)
 	if (fs->state != MIRROR_PAIRED || inode == fs->root || !is_known(fs, inode))
 		return;
 	inode->bound = 0;
-	send_frame(fs, &frame, NULL, NULL, 0, wire_hash(fs->session, NULL, 0));
+	send_frame(fs, &frame, NULL, NULL, 0, wire_hash(fs->stream_id, NULL, 0));
 }
 
-static uint64_t hash_payload(uint64_t session, const struct iovec *parts, int count)
+static uint64_t hash_payload(uint64_t stream_id, const struct iovec *parts, int count)
 {
 	char joined[WIRE_PAYLOAD];
 	size_t at = 0;
 
 	if (count == 1)
-		return wire_hash(session, parts[0].iov_base, parts[0].iov_len);
+		return wire_hash(stream_id, parts[0].iov_base, parts[0].iov_len);
 	for (int i = 0; i < count; i++) {
 		memcpy(joined + at, parts[i].iov_base, parts[i].iov_len);
 		at += parts[i].iov_len;
 	}
-	return wire_hash(session, joined, at);
+	return wire_hash(stream_id, joined, at);
 }
 
 static int payload_of(struct change *change, struct iovec parts[3])
@@ -266,7 +266,7 @@ static int payload_of(struct change *change, struct iovec parts[3])
 	return count;
 }
 
-// Whether the peer can be told about this inode. If the inode lost its last name before this session began, the peer
+// Whether the peer can be told about this inode. If the inode lost its last name before this stream began, the peer
 // neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data path
 // does not know (unknown_names.c), this drops the peer, and a resync must send the change.
 static bool reachable(struct mirror *fs, struct inode *inode)
@@ -292,8 +292,8 @@ static void send_change(struct mirror *fs, struct change *change)
 	if (change->other)
 		change->frame.other = change->other->fid;
 	if (change->makes)
-		change->other->bound = fs->session;
-	send_frame(fs, &change->frame, change, parts, count, hash_payload(fs->session, parts, count));
+		change->other->bound = fs->stream_id;
+	send_frame(fs, &change->frame, change, parts, count, hash_payload(fs->stream_id, parts, count));
 }
 
 void stream_change_locked(struct mirror *fs, struct change *change)
@@ -324,5 +324,5 @@ void stream_ping(struct mirror *fs)
 {
 	struct frame frame = {.op = WIRE_PING, .flags = WIRE_WANT_ACK};
 
-	send_frame(fs, &frame, NULL, NULL, 0, wire_hash(fs->session, NULL, 0));
+	send_frame(fs, &frame, NULL, NULL, 0, wire_hash(fs->stream_id, NULL, 0));
 }

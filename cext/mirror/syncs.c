@@ -9,7 +9,7 @@
 
 void distrust_copy(const struct receiver *receiver)
 {
-	int folder = receiver->config->records;
+	int folder = receiver->config->receiver_folder;
 	AUTO_CLOSE int fd = folder < 0 ? -1 : openat(folder, "untrusted", O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
 
 	if (fd < 0)

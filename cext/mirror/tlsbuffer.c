@@ -62,8 +62,8 @@ BIO *tls_buffer_open(struct tls_buffer *buffer, int fd)
 	BIO *bio = NULL;
 
 	buffer->fd = fd;
-	buffer->in.data = bulk_room(ROOM);
-	buffer->out.data = bulk_room(ROOM);
+	buffer->in.data = bulk_alloc(ROOM);
+	buffer->out.data = bulk_alloc(ROOM);
 	buffer->method = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "farmd records");
 	if (buffer->in.data && buffer->out.data && buffer->method && BIO_meth_set_write(buffer->method, write_bio) &&
 	    BIO_meth_set_read(buffer->method, read_bio) && BIO_meth_set_ctrl(buffer->method, control_bio))

@@ -8,22 +8,22 @@
 #include "../beneath.h"
 #include "wire.h"
 
-uint64_t wire_hash(uint64_t session, const void *data, size_t size)
+uint64_t wire_hash(uint64_t stream_id, const void *data, size_t size)
 {
-	return XXH3_64bits_withSeed(size ? data : "", size, session);
+	return XXH3_64bits_withSeed(size ? data : "", size, stream_id);
 }
 
-uint64_t wire_frame_sum(uint64_t session, const struct frame *frame, uint64_t payload_hash)
+uint64_t wire_frame_sum(uint64_t stream_id, const struct frame *frame, uint64_t payload_hash)
 {
 	struct frame copy = *frame;
 
 	copy.sum = payload_hash;
-	return wire_hash(session, &copy, sizeof(copy));
+	return wire_hash(stream_id, &copy, sizeof(copy));
 }
 
-uint64_t wire_ack_sum(uint64_t session, const struct ack *ack)
+uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack)
 {
-	return wire_hash(session, ack, offsetof(struct ack, sum));
+	return wire_hash(stream_id, ack, offsetof(struct ack, sum));
 }
 
 static int op_has_name(int op)
@@ -48,11 +48,11 @@ const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch)
 	return NULL;
 }
 
-const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t session)
+const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t stream_id)
 {
-	uint64_t hash = wire_hash(session, payload, frame->size);
+	uint64_t hash = wire_hash(stream_id, payload, frame->size);
 
-	if (frame->sum != wire_frame_sum(session, frame, hash))
+	if (frame->sum != wire_frame_sum(stream_id, frame, hash))
 		return "a frame's checksum is wrong";
 	if (op_has_name(frame->op) && !name_is_good(payload, frame->name_len))
 		return "a name that no directory can hold";

@@ -3,7 +3,7 @@
 //
 // A frame names an inode by its `fid`, a number that the primary chose. Fid 1 is the replicated directory. The
 // secondary learns any other fid from the frame that creates the inode, or from BIND (directory and name). It remembers
-// fids for one session.
+// fids for one stream.
 #ifndef FARM_MIRROR_WIRE_H
 #define FARM_MIRROR_WIRE_H
 
@@ -55,7 +55,7 @@ struct frame {
 	uint32_t magic;
 	uint16_t op;
 	uint16_t flags;
-	uint64_t seq; // 1, 2, 3, ... in a session
+	uint64_t seq; // 1, 2, 3, ... in one stream
 	uint64_t epoch;
 	uint64_t fid;
 	uint64_t other;
@@ -73,7 +73,7 @@ struct frame {
 	uint32_t name_len; // first name
 	uint32_t second_len;
 	uint64_t unused; // fills the header up to 128 bytes: bulk.h says what copies to odd addresses cost
-	uint64_t sum;	 // XXH3-64, seeded with the session, of the payload and then of this header
+	uint64_t sum;	 // XXH3-64, seeded with the stream's id, of the payload and then of this header
 };
 
 enum ack_kind {
@@ -102,14 +102,14 @@ struct ack {
 };
 
 // A frame's sum is the hash of its header, in which `sum` holds the hash of the payload.
-uint64_t wire_hash(uint64_t session, const void *data, size_t size);
-uint64_t wire_frame_sum(uint64_t session, const struct frame *frame, uint64_t payload_hash);
-uint64_t wire_ack_sum(uint64_t session, const struct ack *ack);
+uint64_t wire_hash(uint64_t stream_id, const void *data, size_t size);
+uint64_t wire_frame_sum(uint64_t stream_id, const struct frame *frame, uint64_t payload_hash);
+uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack);
 
 // NULL, or what is wrong with this header. To be called before the payload is read.
 const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch);
 // NULL, or what is wrong with the payload, or with the checksum of both.
-const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t session);
+const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t stream_id);
 const char *wire_op_name(int op);
 
 #endif

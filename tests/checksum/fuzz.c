@@ -58,7 +58,7 @@ static void fuzz_segment(struct reader *r)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
 	struct reader r = {data, data + size, 0};
-	char folder[PATH_ROOM];
+	char folder[PATH_BYTES];
 
 	switch (take_u8(&r) % 4) {
 	case 0:

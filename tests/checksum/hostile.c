@@ -130,7 +130,7 @@ static int converse(const char *attack)
 			if (!strcmp(attack, "late-folder"))
 				folder("x");
 		} else if (frame.type == FRAME_LIST) {
-			char path[PATH_ROOM];
+			char path[PATH_BYTES];
 
 			number = take_u32(&frame.body);
 			take_folder(&frame.body, path);

@@ -127,7 +127,7 @@ def test_tmpfs_is_never_believed(tmp_path: Path) -> None:
         time.sleep(0.1)
         for _ in range(2):
             outcome = run(source, target, Options(target, reads=Reads.QUICK), tmp_path / "memo")
-            assert outcome.progress.recorded == 0
+            assert outcome.progress.added_to_memo == 0
         assert outcome.progress.bytes_hashed == SIZE
     finally:
         subprocess.run(["umount", "-l", str(tmp_path)], check=True)

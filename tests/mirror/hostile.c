@@ -15,8 +15,8 @@
 #include "api.h"
 #include "wire.h"
 
-#define SESSION 7
-#define EPOCH	3
+#define STREAM_ID 7
+#define EPOCH	  3
 
 struct stream {
 	char bytes[1 << 20];
@@ -26,7 +26,7 @@ struct stream {
 
 static void seal(struct frame *frame, const void *payload)
 {
-	frame->sum = wire_frame_sum(SESSION, frame, wire_hash(SESSION, payload, frame->size));
+	frame->sum = wire_frame_sum(STREAM_ID, frame, wire_hash(STREAM_ID, payload, frame->size));
 }
 
 static void *feed(void *context)
@@ -55,7 +55,7 @@ static int receive(struct stream *stream, int root, struct receiver_result *resu
 	pthread_t thread;
 	void *args[2] = {stream, &one};
 	struct receiver_config config = {
-	    .backing = root, .stop_fd = -1, .excluded = "private\nkeep/secret", .session = SESSION, .epoch = EPOCH};
+	    .backing = root, .stop_fd = -1, .excluded = "private\nkeep/secret", .stream_id = STREAM_ID, .epoch = EPOCH};
 
 	if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends))
 		abort();

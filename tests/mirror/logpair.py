@@ -16,8 +16,8 @@ from types import TracebackType
 from typing import Any
 
 from farmd.mirror.activitylog import journalfile
+from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.logkeeper import CHECKPOINT_S
-from farmd.mirror.activitylog.zones import Bitmap
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.nodejournal import as_memory_file
 from farmd.mirror.resync.logresync import differences_by_path
@@ -44,10 +44,10 @@ class LogPair:
         self.pair = Pair(folder, excluded=excluded)
         self.mount, self.backing, self.copy = self.pair.mount, self.pair.backing, self.pair.copy
         self.journal = self.pair.journal
-        self.records = self.pair.base / "records"
+        self.receiver_folder = self.pair.base / "receiver"
 
     def __enter__(self) -> LogPair:
-        self.records.mkdir()
+        self.receiver_folder.mkdir()
         journalfile.clear(self.journal, MIRROR)
         self.start()
         return self
@@ -62,10 +62,10 @@ class LogPair:
 
     def begin_fail_back(self, before: Callable[[LogPair], None] | None = None, their_log: Bitmap | None = None) -> None:
         """It goes on in both processes; a new one has been made for the target. `before` the primary hears of it."""
-        self.pair.session += 1
+        self.pair.stream_id += 1
         ours, theirs = self._connect()
         stream, far_stream = self._connect()
-        order: dict[str, Any] = {"session": self.pair.session, "epoch": 1}
+        order: dict[str, Any] = {"stream_id": self.pair.stream_id, "epoch": 1}
         root = self.begin_target()
         with ours, theirs, stream, far_stream:
             self.pair.secondary.do("receive", far_stream.fileno(), backing=f"/proc/self/fd/{root}", **order)
@@ -79,16 +79,16 @@ class LogPair:
     def begin_target(self) -> int:
         """A new, confined process for the target; the directory's descriptor in it."""
         self.pair.secondary.close()
-        folders = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in (self.copy, self.records)]
+        folders = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in (self.copy, self.receiver_folder)]
         self.pair.secondary = EngineProcess(*folders)
-        self.pair.secondary.do("confine", root=folders[0], records=folders[1], readable=[])
+        self.pair.secondary.do("confine", root=folders[0], receiver_folder=folders[1], readable=[])
         for fd in folders:
             os.close(fd)
         return folders[0]
 
     def patch(self, theirs: socket.socket, root: int, their_log: Bitmap) -> None:
         """The target takes a failback from `theirs`; "passed" is its last word."""
-        order = {"root": root, "token": self.pair.session, "excluded": self._excluded, "keys": None, "peer": ""}
+        order = {"root": root, "token": self.pair.stream_id, "excluded": self._excluded, "keys": None, "peer": ""}
         copy = os.open(self.copy, os.O_RDONLY | os.O_DIRECTORY)
         with os.fdopen(as_memory_file(differences_by_path(copy, their_log))) as bitmap:
             self.pair.secondary.do("receive-resync", theirs.fileno(), bitmap.fileno(), **order)
@@ -102,16 +102,16 @@ class LogPair:
         assert ended["type"] == "resync-ended", ended["text"]
         return ended
 
-    def settled(self) -> None:
+    def await_empty_log(self) -> None:
         """Until both disks have all and the journal says so: at once, not at the next checkpoint's turn."""
         end = time.monotonic() + CHECKPOINT_S / 2
         while self.log().marks or self.log().everything:
             assert time.monotonic() < end, self.log()
             time.sleep(0.05)
 
-    def settle(self) -> None:
+    def await_acks(self) -> None:
         """Until the target has everything."""
-        self.pair.settle()
+        self.pair.await_acks()
 
     def part(self) -> None:
         """The peer is lost, and this node goes on alone."""

@@ -26,7 +26,7 @@ USERS = [(0, 0), (1000, 1000), (1001, 100)]
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 FALLOC_KEEP, FALLOC_PUNCH, FALLOC_ZERO = 1, 2, 16
 MAX_SIZE = 3_000_000
-"""Beyond the MiB up to which a directory's zone in the activity log covers a file."""
+"""Beyond the MiB up to which a directory's extent in the activity log covers a file."""
 
 BEYOND = [
     1 << 44,
@@ -375,7 +375,7 @@ def compare_with_plain(pair: Pair, seed: int, count: int, wild: bool = False) ->
         outcomes[str(wanted).startswith(("errno", "not open"))] += 1
     expected.close()
     found.close()
-    pair.settle()
+    pair.await_acks()
 
     assert outcomes[False] > count // (10 if wild else 5), "nearly everything failed: the comparison says little"
     assert differences(plain, pair.mount, times=False) == []

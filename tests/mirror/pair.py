@@ -120,7 +120,7 @@ class Pair:
             each.mkdir()
         self.journal = self.base / "journal"
         self.settings = settings
-        self.session = 100
+        self.stream_id = 100
         self.primary = EngineProcess()
         self.secondary = EngineProcess()
 
@@ -144,18 +144,18 @@ class Pair:
         ends: tuple[socket.socket, socket.socket] | None = None,
     ) -> None:
         """Start replication, over `ends` or a connection of its own; both trees must be equal."""
-        self.session += 1
+        self.stream_id += 1
         ours, theirs = ends or connected()
         with ours, theirs:
-            order: dict[str, Any] = {"session": self.session, "epoch": 1}
+            order: dict[str, Any] = {"stream_id": self.stream_id, "epoch": 1}
             theirs_order = order | {"backing": str(self.copy), "excluded": self.settings.get("excluded", ())}
             theirs_order |= {"tls": tls[1]} if tls else {}
             self.secondary.do("receive", theirs.fileno(), **theirs_order)
             self.primary.do("attach", ours.fileno(), **order | ({"tls": tls[0]} if tls else {}))
 
-    def settle(self) -> None:
+    def await_acks(self) -> None:
         """Until the copy has everything."""
-        self.primary.do("settle", timeout_ms=int(DEADLINE_S * 1000))
+        self.primary.do("await-acks", timeout_ms=int(DEADLINE_S * 1000))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -34,7 +34,7 @@ PROGRAM = """
 import ctypes, errno, fcntl, json, os, signal, socket, stat, subprocess, sys, threading
 from farmd.mirror.datapath.confine import confine
 
-root, records, outside, other = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
+root, receiver_folder, outside, other = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
 lock, seen, uncaged = int(sys.argv[5]), int(sys.argv[6]), sys.argv[7:]
 libc = ctypes.CDLL(None, use_errno=True)
 here = f"/proc/self/fd/{root}"
@@ -99,7 +99,7 @@ victim, shown = handle(outside), os.path.dirname(outside) + "-shown"
 attempts = {
     # its work
     "write inside": lambda: write(f"{here}/file"),
-    "write a record": lambda: write(f"/proc/self/fd/{records}/record"),
+    "write in its own folder": lambda: write(f"/proc/self/fd/{receiver_folder}/memo"),
     "owner": lambda: os.chown("file", 1234, 1234, **at),
     "mode": lambda: os.chmod("file", 0o6755, **at),
     "make a device": lambda: os.mknod("null", stat.S_IFCHR | 0o666, device, **at),
@@ -112,13 +112,13 @@ attempts = {
     "read what it is shown": lambda: os.listdir(shown),
     "read the settings of OpenSSL": lambda: open("/usr/lib/ssl/openssl.cnf").read(),
     # the way out
-    "a handle on the file system of the records": lambda: by_handle(records, victim, os.O_RDWR),
+    "a handle on the file system of the receiver's folder": lambda: by_handle(receiver_folder, victim, os.O_RDWR),
     "a handle on a read-only file system": lambda: by_handle(os.open(shown, os.O_RDONLY), victim),
     "a device by handle": lambda: by_handle(handle_mounts()[0], handle(f"{here}/null"), os.O_RDWR),
     "a device on a read-only mount": lambda: os.open(f"{shown}/null", os.O_RDWR),
     "close the descriptor for handles": lambda: os.close(handle_mounts()[0]),
-    "replace a descriptor": lambda: os.dup2(records, 99),
-    "replace a descriptor, the newer way": lambda: os.dup2(records, 99, inheritable=False),
+    "replace a descriptor": lambda: os.dup2(receiver_folder, 99),
+    "replace a descriptor, the newer way": lambda: os.dup2(receiver_folder, 99, inheritable=False),
     "close many descriptors": lambda: call(libc.syscall(436, 1000, 1001, 0)),
     "unlock": lambda: fcntl.flock(lock, fcntl.LOCK_UN),
     "a lease": lambda: fcntl.fcntl(os.open(f"{shown}/file", os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_RDLCK),
@@ -167,7 +167,7 @@ attempts = {
     "its libraries on the host's mount": lambda: os.listdir("/proc/self/map_files"),
 }
 if not uncaged:
-    confine(root, records, (shown,))
+    confine(root, receiver_folder, (shown,))
 told = {}
 for name in uncaged or attempts:
     try:
@@ -181,7 +181,15 @@ print(json.dumps(told), flush=True)
 os.read(seen, 1)
 """
 WORK = (
-    *("write inside", "write a record", "owner", "mode", "make a device", "trusted attribute", "security attribute"),
+    *(
+        "write inside",
+        "write in its own folder",
+        "owner",
+        "mode",
+        "make a device",
+        "trusted attribute",
+        "security attribute",
+    ),
     *("a thread that acts as a user", "sync", "a pair of connected sockets", "open a file by handle"),
     *("read what it is shown", "read the settings of OpenSSL"),
 )
@@ -209,7 +217,12 @@ REFUSED = {
     "EPERM": (
         *("namespace", "user namespace", "send to a program of the host", "change what capabilities mean"),
         *("a signal by a descriptor", "shut the file system down", "limits of another process"),
-        *("a handle on the file system of the records", "a handle on a read-only file system", "a lease", "a lock"),
+        *(
+            "a handle on the file system of the receiver's folder",
+            "a handle on a read-only file system",
+            "a lease",
+            "a lock",
+        ),
         *("close the descriptor for handles", "poison memory", "take memory offline", "another setting of the process"),
         "load the module of a family of sockets",
     ),
@@ -217,7 +230,12 @@ REFUSED = {
 """The ways out, by the error with which the cage refuses them."""
 DEVICES = ("open a device", "a device by handle", "a device on a read-only mount")
 HARMLESS = (
-    *("a handle on the file system of the records", "a handle on a read-only file system", "a lease", "a lock"),
+    *(
+        "a handle on the file system of the receiver's folder",
+        "a handle on a read-only file system",
+        "a lease",
+        "a lock",
+    ),
     *("close the descriptor for handles", "replace a descriptor", "replace a descriptor, the newer way", "unlock"),
     *("close many descriptors", "another setting of the process", "private keys", *DEVICES),
     *("path", "up", "up by descriptor", "symlink", "delete", "proc", "read secrets"),
@@ -235,15 +253,15 @@ _HAS_RESOURCE = bool(int(re.findall(r"CapBnd:\s+(\w+)", Path("/proc/self/status"
 
 
 def _attempt(base: Path, uncaged: tuple[str, ...] = ()) -> dict[str, object]:
-    """Run the program with its directory, its records and a file that is not its own in `base`."""
-    inside, records, victim = base / "inside", base / "records", base / "victim"
+    """Run the program with its directory, its own folder and a file that is not its own in `base`."""
+    inside, receiver_folder, victim = base / "inside", base / "receiver", base / "victim"
     shown = base.with_name(f"{base.name}-shown")  # Not in `base`: the cage makes the folders above it.
-    for folder in (inside, records, shown):
+    for folder in (inside, receiver_folder, shown):
         folder.mkdir()
     victim.write_text("untouched")
     (shown / "file").touch()
     os.mknod(shown / "null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
-    fds = [os.open(folder, os.O_RDONLY | os.O_DIRECTORY) for folder in (inside, records)]
+    fds = [os.open(folder, os.O_RDONLY | os.O_DIRECTORY) for folder in (inside, receiver_folder)]
     seen, has_seen = os.pipe()
     fds += [os.open(shown / "lock", os.O_RDWR | os.O_CREAT), seen]
     out = subprocess.PIPE
@@ -270,7 +288,7 @@ def _told(tmp_path_factory: pytest.TempPathFactory) -> dict[str, object]:
     base = tmp_path_factory.mktemp("confine")
     found = _attempt(base)
     assert (base / "victim").read_text() == "untouched"
-    assert {path.name for path in base.iterdir()} == {"inside", "records", "victim"}
+    assert {path.name for path in base.iterdir()} == {"inside", "receiver", "victim"}
     assert {path.name for path in (base / "inside").iterdir()} >= {"file", "null", "link", "two"}
     assert (base / "inside/two").stat().st_uid == 1000
     return found
@@ -302,7 +320,7 @@ def test_an_agents_child_has_its_own_processes_and_ends_with_them(
     async def check(root: int) -> None:
         child = await ChildProcess.start(root)
         try:
-            await child.do("confine", root=root, records=-1, readable=[])
+            await child.do("confine", root=root, receiver_folder=-1, readable=[])
             assert os.readlink(f"/proc/{child.pid}/ns/pid") != os.readlink("/proc/self/ns/pid")
             command = ["nsenter", "--target", str(child.pid), "--pid", "sh", "-c", "sleep 600 &"]
             entering = await asyncio.create_subprocess_exec(*command, stdout=writing)
@@ -332,7 +350,7 @@ def test_a_child_that_stays_stopped_is_continued(tmp_path: Path, monkeypatch: py
         child = await ChildProcess.start(root)
         try:
             os.kill(child.pid, signal.SIGSTOP)
-            await child.do("confine", root=root, records=-1, readable=[])
+            await child.do("confine", root=root, receiver_folder=-1, readable=[])
         finally:
             await child.end()
 

@@ -73,7 +73,7 @@ def test_sqlite_keeps_every_commit_at_the_copy() -> None:
             assert found.execute("PRAGMA integrity_check").fetchone() == ("ok",)
             found.close()
             base.close()
-        pair.settle()
+        pair.await_acks()
 
         assert differences(pair.backing, pair.copy) == []
 
@@ -93,7 +93,7 @@ def test_postgresql_runs_on_the_mirror_and_on_its_copy() -> None:
             ask = [programs / "psql", "-h", sockets, "-At", "postgres", "-c"]
             before = as_postgres(*ask, "SELECT count(*), sum(delta) FROM pgbench_history")
             assert before.startswith("400|")
-        pair.settle()
+        pair.await_acks()
         assert differences(pair.backing, pair.copy) == []
 
         with postgres(pair.copy / "data", sockets) as programs:

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from farmd.mirror.activitylog import journalfile
-from farmd.mirror.activitylog.zones import Bitmap, Mark, ZoneKind, zone_of_name
+from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
 from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
 from tests.mirror.logpair import LogPair
@@ -84,7 +84,7 @@ def poke(path: Path, offset: int, data: bytes) -> None:
 def test_only_what_changed_travels(pair: LogPair) -> None:
     made = files(pair.mount, 300)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     for path in made[::10]:
         poke(path, 100, b"changed")
@@ -98,7 +98,7 @@ def test_of_a_large_file_only_its_blocks_travel(pair: LogPair) -> None:
     large = pair.mount / "large"
     large.write_bytes(os.urandom(40 << 20))
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     for block in (0, 7, 300, 639):
         poke(large, block * 65_536 + 5, b"changed")
@@ -115,7 +115,7 @@ def test_a_file_that_was_emptied(pair: LogPair, crash: bool) -> None:
         path.write_bytes(os.urandom(3 << 20 if path.name == "large" else 9000))
     os.link(made[2], pair.mount / "other name")
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     for path in made:
         os.truncate(path, 0)
@@ -165,7 +165,7 @@ def test_one_of_several_names_that_moved_finds_the_others(pair: LogPair, crash: 
     os.mkfifo(pair.mount / "d1" / "pipe")
     os.link(pair.mount / "d1" / "pipe", pair.mount / "d9" / "pipe")
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     (large.parent / "z0").rename(pair.mount / "a moved")
     poke(large.parent / "a0", 200_000, b"changed")
@@ -188,14 +188,14 @@ def test_a_file_whose_known_name_went_is_replicated_by_another(pair: LogPair) ->
     os.link(pair.mount / "sub/first", pair.mount / "second")
     with (pair.mount / "second").open("r+") as file:
         pair.fail_back()
-        pair.settled()
+        pair.await_empty_log()
         pair.part()
         (pair.mount / "sub/first").unlink()
         (pair.mount / "sub").rmdir()
         pair.fail_back()
         os.chmod(pair.mount / "second", 0o640)
         file.write("FILE")
-    pair.settle()
+    pair.await_acks()
     assert (pair.copy / "second").read_text() == "FILE"
     assert pair.differences() == []
 
@@ -204,7 +204,7 @@ def test_names_outside_of_the_directory_are_not_found(pair: LogPair) -> None:
     """All of the file's names must be known, or what has them would be written; a comparison does without."""
     (pair.mount / "file").write_text("two names")
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     os.link(pair.backing / "file", pair.pair.base / "outside")
     pair.part()
     (pair.mount / "file").rename(pair.mount / "moved")
@@ -238,7 +238,7 @@ def test_a_name_that_became_one_of_another_file_with_several(pair: LogPair, cras
     for name in ("pipe 2", "pipe 3"):
         os.link(root / "pipe", root / name)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     (root / "b").unlink()
     (root / "b").write_bytes(b"b" * 9000)
@@ -265,7 +265,7 @@ def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, crash: bool,
     path.write_bytes(os.urandom(3 << 20))
     os.link(path, pair.mount / "other name")
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     poke(path, 2 << 20, b"changed")
     path.unlink()
@@ -282,12 +282,12 @@ def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, crash: bool,
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_a_file_that_was_made_long_before_it_was_written(pair: LogPair, crash: bool) -> None:
-    """As bbolt and Windows clients do. Its directory's zone stands for small files only."""
+    """As bbolt and Windows clients do. Its directory's extent stands for small files only."""
     path = pair.mount / "file"
     path.touch()
     os.truncate(path, 2 << 20)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     poke(path, 0, b"changed")
     if crash:
@@ -302,7 +302,7 @@ def test_of_a_hole_nothing_travels_and_nothing_is_read(pair: LogPair) -> None:
     path, end = pair.mount / "file", (1 << 44) - 4096
     path.write_bytes(b"x" * (5 << 20))
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     os.truncate(path, 1000)
     os.truncate(path, end)
@@ -314,7 +314,7 @@ def test_of_a_hole_nothing_travels_and_nothing_is_read(pair: LogPair) -> None:
         for offset, wanted in {0: b"x" * 1000, 1000: bytes(5 << 20), 1 << 40: b"middle", end - 3: b"end"}.items():
             assert os.pread(copy.fileno(), len(wanted), offset) == wanted
     path.unlink()  # too long to be looked at
-    pair.settle()
+    pair.await_acks()
     assert pair.differences() == []
 
 
@@ -338,7 +338,7 @@ def test_a_copy_of_a_file_that_was_deleted_by_mistake(pair: LogPair) -> None:
     with path.open() as file:
         path.unlink()
         subprocess.run(["cp", f"/proc/{os.getpid()}/fd/{file.fileno()}", pair.mount / "saved"], check=True)
-    pair.settle()
+    pair.await_acks()
     assert (pair.copy / "saved").read_text() == "contents"
     assert pair.differences() == []
 
@@ -366,7 +366,7 @@ def test_random_operations_while_alone(pair: LogPair, seed: int) -> None:
         act(pair.mount, 100 * seed + time_alone, 400)
         pair.fail_back()
         act(pair.mount, 1000 * seed + time_alone, 100)
-        pair.settle()
+        pair.await_acks()
         assert pair.differences() == []
 
 
@@ -378,9 +378,9 @@ def test_a_path_of_the_targets_log_that_leads_through_a_symlink_now(pair: LogPai
     (pair.mount / "sub").rename(pair.mount / "kept")
     (pair.mount / "sub").symlink_to("kept")
     fd = os.open(pair.copy / "sub", os.O_RDONLY)
-    zone = zone_of_name(beneath.handle_of(fd), b"file")
+    extent = extent_of_name(beneath.handle_of(fd), b"file")
     os.close(fd)
-    pair.fail_back(Bitmap({zone: Mark(zone, 0, compare=True)}))
+    pair.fail_back(Bitmap({extent: Mark(extent, 0, compare=True)}))
     assert pair.differences() == []
 
 
@@ -401,7 +401,7 @@ def test_while_applications_write(pair: LogPair) -> None:
         with busy(pair.mount, work):
             time.sleep(0.3)
             pair.fail_back()
-        pair.settle()
+        pair.await_acks()
         assert pair.differences() == []
 
 
@@ -473,7 +473,7 @@ def test_a_silent_target_does_not_hold_changes_back() -> None:
     with LogPair(freeze_s=5) as pair:
         made = files(pair.mount, 20)
         pair.fail_back()
-        pair.settled()
+        pair.await_empty_log()
         pair.part()
         poke(made[3], 5, b"changed")
         pair.begin_fail_back(_stop)
@@ -493,7 +493,7 @@ def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
     with LogPair() as pair:
         made = files(pair.mount, 100, 1_000_000)
         pair.fail_back()
-        pair.settled()
+        pair.await_empty_log()
         pair.part()
         for path in made:
             path.write_bytes(os.urandom(1_000_000))
@@ -510,15 +510,15 @@ def test_a_log_that_lies_is_found(pair: LogPair) -> None:
     """The negative control: with one of its marks gone the copies stay different, and the comparison sees it."""
     made = files(pair.mount, 20)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     poke(made[3], 5, b"changed")
     pair.kill_primary()
     bitmap = pair.log()
-    lost = [zone for zone in bitmap.marks if zone.kind in (ZoneKind.NAMES, ZoneKind.DATA)]
+    lost = [extent for extent in bitmap.marks if extent.kind in (ExtentKind.NAMES, ExtentKind.DATA)]
     assert lost
-    for zone in lost:
-        del bitmap.marks[zone]
+    for extent in lost:
+        del bitmap.marks[extent]
     journalfile.clear(pair.journal, MIRROR, bitmap)
     pair.start()
     pair.fail_back()
@@ -528,7 +528,7 @@ def test_a_log_that_lies_is_found(pair: LogPair) -> None:
 def test_a_file_that_the_target_does_not_have_is_a_lie(pair: LogPair) -> None:
     made = files(pair.mount, 20)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     pair.part()
     poke(made[3], 5, b"changed")
     (pair.copy / made[3].relative_to(pair.mount)).unlink()
@@ -556,7 +556,7 @@ def lying_target(pair: LogPair) -> Iterator[tuple[FrameSocket, socket.socket]]:
     ours, theirs = connected()
     stream, far_stream = connected()
     with ours, theirs, stream, far_stream:
-        order = {"session": 1, "epoch": 1, "freeze_s": 60.0, "rate_bytes_s": 0}
+        order = {"stream_id": 1, "epoch": 1, "freeze_s": 60.0, "rate_bytes_s": 0}
         pair.primary.do("resync", ours.fileno(), stream.fileno(), **order)
         link = FrameSocket(theirs)
         yield link, theirs
@@ -587,14 +587,14 @@ def test_a_damaged_journal_says_everything(pair: LogPair) -> None:
 def test_the_log_is_empty_once_both_disks_have_all(pair: LogPair) -> None:
     files(pair.mount, 20)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
 
 
 def test_a_plain_end_while_paired_leaves_in_the_log_what_no_checkpoint_has_covered(pair: LogPair) -> None:
     """The peer has the change in its page cache only, and may lose power now."""
     files(pair.mount, 20)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     (pair.mount / "late").write_text("only in page caches")
     pair.primary.do("unmount")
     assert pair.log().marks

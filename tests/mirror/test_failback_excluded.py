@@ -56,7 +56,7 @@ def begin(pair: LogPair) -> dict[Path, str]:
     (pair.mount / "logs/old").mkdir()
     files(pair.mount, 40)
     pair.fail_back()
-    pair.settled()
+    pair.await_empty_log()
     for folder in ("cache", "logs/old"):
         assert not (pair.copy / folder).exists()
         (pair.copy / folder).mkdir()

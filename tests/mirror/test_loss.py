@@ -216,12 +216,12 @@ def test_a_thread_that_dies_of_a_defect_ends_the_data_path() -> None:
         assert pair.primary.process.wait(30) != 0
 
 
-def test_replication_goes_on_after_a_new_session(pair: Pair) -> None:
+def test_replication_goes_on_after_a_new_stream(pair: Pair) -> None:
     for folder in ("a", "a/b"):
         (pair.mount / folder).mkdir()
     opened = (pair.mount / "a/b/open").open("wb", buffering=0)
     opened.write(b"one")
-    pair.settle()
+    pair.await_acks()
     pair.primary.do("detach")
     pair.secondary.wait_for("ended")
     pair.join()
@@ -230,7 +230,7 @@ def test_replication_goes_on_after_a_new_session(pair: Pair) -> None:
     (pair.mount / "c/open2").write_text("x")
     opened.write(b"three")
     opened.close()
-    pair.settle()
+    pair.await_acks()
 
     assert (pair.copy / "c/open").read_bytes() == b"onetwothree"
     assert differences(pair.backing, pair.copy) == []

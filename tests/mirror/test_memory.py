@@ -108,7 +108,7 @@ def test_what_was_done_without_telling_the_peer_is_sent_later(arm: Arm) -> None:
         for count in range(1, 5 * REQUESTS, 3):
             folder = pair.mount / str(count)
             folder.mkdir()
-            pair.settle()
+            pair.await_acks()
             arm(count)
             with ThreadPoolExecutor() as threads:
                 touching = threads.submit(_touch_all, folder)
@@ -118,11 +118,11 @@ def test_what_was_done_without_telling_the_peer_is_sent_later(arm: Arm) -> None:
                     time.sleep(0.01)
             arm(0)
             with contextlib.suppress(EngineError):
-                pair.settle()
+                pair.await_acks()
             if _state(pair) != "paired":
                 pair.part()
                 pair.fail_back()
-            pair.settle()
+            pair.await_acks()
             assert pair.differences() == [], f"request {count} failed"
 
 

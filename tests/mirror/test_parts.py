@@ -134,14 +134,14 @@ def test_what_is_mounted_below_a_directory_is_not_entered(disks: list[Path]) -> 
 
 
 def _compare(
-    source: int, target: int, mode: PassMode, records: Path | None = None, reads: Reads = Reads.CONTENTS
+    source: int, target: int, mode: PassMode, memos: Path | None = None, reads: Reads = Reads.CONTENTS
 ) -> tuple[PassProgress, list[str]]:
     ends = socket.socketpair()
     runs = []
     for fd, name in ((source, "source"), (target, "target")):
-        record = records / name if records else None
+        memo = memos / name if memos else None
         excluded = ("//wal/*.tmp", "//data//only")
-        options = Options(Path(f"/proc/self/fd/{fd}"), record, mode, reads, excluded=excluded, resume=bool(records))
+        options = Options(Path(f"/proc/self/fd/{fd}"), memo, mode, reads, excluded=excluded, resume=bool(memos))
         runs.append(ChecksumRun(options))
     thread = threading.Thread(target=lambda: runs[0].source(ends[0].fileno(), ends[0].fileno()))
     thread.start()
@@ -168,10 +168,10 @@ def test_the_checksum_engine_compares_all_directories_as_one_tree(disks: list[Pa
         for name in ("x.tmp", "only"):
             (disk / name).write_text("excluded in one of them")
         (copy / "extra").write_text("goes")
-    records = tmp_path / "records"
-    records.mkdir()
+    memos = tmp_path / "memos"
+    memos.mkdir()
     source, target = _composed(*disks), _composed(*copies)
-    _compare(source, target, PassMode.SYNC, records)
+    _compare(source, target, PassMode.SYNC, memos)
     assert {path.name for path in copies[0].iterdir()} == {"sub", "only"}
     assert {path.name for path in copies[1].iterdir()} == {"sub", "x.tmp"}
     for disk, copy in zip(disks, copies, strict=True):
@@ -179,10 +179,10 @@ def test_the_checksum_engine_compares_all_directories_as_one_tree(disks: list[Pa
         assert (copy / "sub/first").stat().st_nlink == 2
     assert _compare(source, target, PassMode.VERIFY)[1] == []
 
-    for number in range(3):  # ctime must be older than the pass that records it
-        progress, _ = _compare(source, target, PassMode.SYNC, records, Reads.QUICK)
+    for number in range(3):  # ctime must be older than the pass that notes it
+        progress, _ = _compare(source, target, PassMode.SYNC, memos, Reads.QUICK)
         if number:
-            assert progress.bytes_hashed + progress.bytes_compared == 0, "the record was not believed"
+            assert progress.bytes_hashed + progress.bytes_compared == 0, "the memo was not believed"
     (copies[0] / "sub/first").write_bytes(b"other")
     (found,) = _compare(source, target, PassMode.VERIFY)[1]  # one of its names
     assert found.startswith("wal/sub/")

@@ -36,7 +36,7 @@ class Target:
 
     def __init__(self, base: Path, *excluded: str) -> None:
         self.base, self.inside, self.excluded = base, base / "inside", excluded
-        for name in ("inside", "records", "outside"):
+        for name in ("inside", "receiver", "outside"):
             (base / name).mkdir()
         self.victim = base / "outside/victim"
         self.victim.write_text("untouched")
@@ -45,9 +45,9 @@ class Target:
         (self.inside / "file-out").symlink_to(self.victim)
         (self.inside / "up").symlink_to("..")
         (self.inside / "good").write_text("good")
-        self._folders = [os.open(base / name, os.O_RDONLY | os.O_DIRECTORY) for name in ("inside", "records")]
+        self._folders = [os.open(base / name, os.O_RDONLY | os.O_DIRECTORY) for name in ("inside", "receiver")]
         self.process = EngineProcess(*self._folders)
-        self.process.do("confine", root=self._folders[0], records=self._folders[1], readable=[])
+        self.process.do("confine", root=self._folders[0], receiver_folder=self._folders[1], readable=[])
         self._before = self._outside()
 
     def take(self, *frames: tuple[Op, Meta, bytes]) -> str:
@@ -280,11 +280,11 @@ from farmd.mirror.resync import logtarget
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.resync.frames import FrameSocket
 
-root, records, caged = int(sys.argv[1]), int(sys.argv[2]), sys.argv[4] == "caged"
+root, receiver_folder, caged = int(sys.argv[1]), int(sys.argv[2]), sys.argv[4] == "caged"
 logtarget.path_from = lambda text, *, root=False: bytes.fromhex(text)
 beneath.open_below = lambda at, path, flags: os.open(path or b".", flags, dir_fd=at)
 if caged:
-    confine(root, records)
+    confine(root, receiver_folder)
 told = {}
 for path in json.loads(sys.argv[3]):
     target = logtarget.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]))
@@ -300,13 +300,13 @@ print(json.dumps(told))
 @pytest.mark.parametrize("caged", [True, False])
 def test_without_its_own_checks_the_cage_still_holds(tmp_path: Path, caged: bool) -> None:
     """And without the cage, too, the victim is lost: it is not this machine that refuses."""
-    for name in ("inside", "records", "outside"):
+    for name in ("inside", "receiver", "outside"):
         (tmp_path / name).mkdir()
     victim = tmp_path / "outside/victim"
     victim.write_text("untouched")
     (tmp_path / "inside/out").symlink_to(tmp_path / "outside")
     paths = ["../outside/victim", str(victim), "out/victim", "../../../../../../../../tmp/x-of-the-cage/y"]
-    folders = [os.open(tmp_path / name, os.O_RDONLY | os.O_DIRECTORY) for name in ("inside", "records")]
+    folders = [os.open(tmp_path / name, os.O_RDONLY | os.O_DIRECTORY) for name in ("inside", "receiver")]
     words = [*map(str, folders), json.dumps(paths), "caged" if caged else "free", json.dumps(PLAIN)]
     done = subprocess.run(
         [sys.executable, "-c", UNCHECKED, *words], pass_fds=folders, capture_output=True, text=True, check=False

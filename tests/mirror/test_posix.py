@@ -66,7 +66,7 @@ def test_a_copy_with_any_ends_goes_as_on_a_plain_directory(tmp_path: Path) -> No
             assert found.act(plan) == expected.act(plan), plan
         expected.close()
         found.close()
-        pair.settle()
+        pair.await_acks()
 
         assert differences(plain, pair.mount, times=False) == []
         assert differences(pair.backing, pair.copy) == []
@@ -89,7 +89,7 @@ def test_a_write_beyond_any_file_hurts_nobody_else(joined: bool) -> None:
                     os.copy_file_range(source.fileno(), file.fileno(), 1, 0, beyond)
         (pair.mount / "other").write_text("goes on")
         if joined:
-            pair.settle()
+            pair.await_acks()
 
 
 def test_a_file_is_not_longer_than_both_file_systems_may_hold() -> None:
@@ -108,7 +108,7 @@ def test_times_of_every_year_that_a_file_system_has_reach_the_copy(pair: Pair) -
         path = pair.mount / str(second)
         path.touch()
         os.utime(path, ns=(second * 10**9 + 5, second * 10**9 + 7))
-    pair.settle()
+    pair.await_acks()
     for path in pair.mount.iterdir():
         assert (pair.copy / path.name).stat().st_mtime_ns == path.stat().st_mtime_ns
 
@@ -134,11 +134,11 @@ def test_stores_through_a_shared_mapping_reach_the_copy(pair: Pair) -> None:
         area[5000:5010] = b"0123456789"
         area.flush()
         area[900_000:900_003] = b"end"
-    pair.settle()
+    pair.await_acks()
 
     assert (pair.copy / "mapped").read_bytes()[5000:5010] == b"0123456789"
     subprocess.run(["sync", path], check=True)
-    pair.settle()
+    pair.await_acks()
     assert (pair.copy / "mapped").read_bytes()[900_000:900_003] == b"end"
     assert differences(pair.backing, pair.copy) == []
 
@@ -161,7 +161,7 @@ def test_holes_are_found_and_stay_holes_at_the_copy(pair: Pair) -> None:
         os.fsync(file.fileno())
         assert os.lseek(file.fileno(), 0, os.SEEK_DATA) == 32 << 20
         assert os.lseek(file.fileno(), 32 << 20, os.SEEK_HOLE) == (32 << 20) + 4096
-    pair.settle()
+    pair.await_acks()
 
     assert (pair.copy / "sparse").stat().st_blocks * 512 < 1 << 20
     assert differences(pair.backing, pair.copy) == []
@@ -186,7 +186,7 @@ def test_an_open_file_that_loses_its_name_lives_on_at_both_ends(pair: Pair, repl
         os.fsync(file.fileno())
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         assert os.pread(file.fileno(), 100, 0) == b"one" + b"two" * 20
-    pair.settle()
+    pair.await_acks()
 
     assert differences(pair.backing, pair.copy) == []
 
@@ -196,7 +196,7 @@ def test_a_nameless_file_gets_its_name_and_contents_at_the_copy(pair: Pair) -> N
     os.write(fd, b"contents")
     name_fd(fd, os.fsencode(pair.mount / "named"))
     os.close(fd)
-    pair.settle()
+    pair.await_acks()
 
     assert (pair.copy / "named").read_bytes() == b"contents"
     assert differences(pair.backing, pair.copy) == []
@@ -222,7 +222,7 @@ def test_many_threads_end_with_equal_trees(pair: Pair) -> None:
         thread.start()
     for thread in threads:
         thread.join()
-    pair.settle()
+    pair.await_acks()
 
     assert differences(pair.backing, pair.copy) == []
 
@@ -243,7 +243,7 @@ def test_what_is_excluded_stays_here() -> None:
         os.link(pair.mount / "a.tmp", pair.mount / "b.tmp")
         (pair.mount / "a.tmp").unlink()
         subprocess.run(["mv", pair.mount / "cache/x", pair.mount / "x"], check=True)
-        pair.settle()
+        pair.await_acks()
 
         assert [event for event in pair.primary.events if event["type"] == "lost"] == []
         there = sorted(str(path.relative_to(pair.copy)) for path in pair.copy.rglob("*"))
@@ -259,7 +259,7 @@ def test_no_operation_beside_excluded_names_loses_the_peer() -> None:
         for _ in range(600):
             actor.act(planner.draw())
         actor.close()
-        pair.settle()
+        pair.await_acks()
         assert differences(pair.backing, pair.copy, skip=lambda path: excludes(patterns, path)) == []
 
 
@@ -272,7 +272,7 @@ def test_a_chown_that_names_nobody_clears_set_user_id_for_the_owner_only(pair: P
     subprocess.run(
         ["setpriv", f"--reuid={caller}", f"--regid={caller}", "--clear-groups", "chown", ":", path], check=True
     )
-    pair.settle()
+    pair.await_acks()
 
     assert [(top / path.name).stat().st_mode & 0o7777 for top in (pair.mount, pair.copy)] == [mode, mode]
 
@@ -285,7 +285,7 @@ def test_writing_as_somebody_else_clears_the_set_user_id_bits(pair: Pair) -> Non
         ["setpriv", "--reuid", "1000", "--regid", "1000", "--clear-groups", "sh", "-c", f"echo y >>'{path}'"],
         check=True,
     )
-    pair.settle()
+    pair.await_acks()
 
     assert path.stat().st_mode & 0o7777 == 0o777
     assert differences(pair.backing, pair.copy) == []
@@ -302,5 +302,5 @@ def test_more_files_than_may_be_open_are_replicated() -> None:
             (pair.mount / str(number)).write_text(str(number))
         for number in range(0, 200, 7):
             (pair.mount / str(number)).write_text("again")
-        pair.settle()
+        pair.await_acks()
         assert differences(pair.backing, pair.copy) == []

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loss of power on disks with a volatile cache, below the replicated directory and the node's own records alike.
+"""Loss of power on disks with a volatile cache, below the replicated directory and the node's own state alike.
 
 What was acknowledged as durable is there, and the journal, the generation and the record are whole: the agent starts.
 `FARMD_MIRROR_POWER_LOSSES=50` is longer.

@@ -26,7 +26,7 @@ def test_large_writes_and_reads_of_any_alignment() -> None:
             for offset, size in ((0, 1 << 20), (4095, 1 << 20), (999_999, 2_000_001), (3_000_000, 2_000_003)):
                 assert os.pwrite(file.fileno(), data[offset : offset + size], offset) == size
             os.fsync(file.fileno())
-        pair.settle()
+        pair.await_acks()
 
         assert (pair.mount / "large").read_bytes() == data
         assert (pair.copy / "large").read_bytes() == data
@@ -140,7 +140,7 @@ def test_reads_go_on_while_changes_are_frozen() -> None:
         pair.primary.do("thaw")
         for writer in writers:
             writer.join(DEADLINE_S)
-        pair.settle()
+        pair.await_acks()
 
         assert not any(writer.is_alive() for writer in writers)
         assert differences(pair.backing, pair.copy) == []
@@ -155,7 +155,7 @@ def test_more_waiting_operations_than_workers_are_all_answered() -> None:
         os.kill(pair.secondary.process.pid, signal.SIGCONT)
         for writer in writers:
             writer.join(DEADLINE_S)
-        pair.settle()
+        pair.await_acks()
 
         assert not any(writer.is_alive() for writer in writers)
         assert differences(pair.backing, pair.copy) == []
@@ -186,7 +186,7 @@ def test_without_waiting_the_lag_is_shown_and_bounded() -> None:
             os.kill(pair.secondary.process.pid, signal.SIGCONT)
             writer.join(DEADLINE_S)
             assert len(written) == 64
-        pair.settle()
+        pair.await_acks()
 
         after = pair.primary.do("stats")["stats"]
         assert after["lag_bytes"] == 0

@@ -143,7 +143,7 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
 def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(btrfs: Path) -> None:
     directory, folder, outside = Directory(str(btrfs / "data")), btrfs.parent / "m", btrfs.parent / "outside"
     data = btrfs / "data"
-    for each in (folder / "records", backing(folder, directory).parent, data / "folder", outside):
+    for each in (folder / "receiver", backing(folder, directory).parent, data / "folder", outside):
         each.mkdir(parents=True, exist_ok=True)
     backing(folder, directory).symlink_to(data)
     config = MirrorConfig("m", "ab" * 16, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800")

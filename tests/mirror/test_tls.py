@@ -25,7 +25,7 @@ def test_replication_under_tls(tmp_path: Path) -> None:
         pair.join(keys)
         for number in range(20):
             (pair.mount / f"f{number}").write_bytes(os.urandom(1 + number * 200_000))
-        pair.settle()
+        pair.await_acks()
 
         assert differences(pair.backing, pair.copy) == []
 
@@ -47,7 +47,7 @@ def test_a_peer_that_stalls_gets_every_record_in_order(tmp_path: Path) -> None:
         finally:
             pair.secondary.process.send_signal(signal.SIGCONT)
         assert [each.result(60) for each in done] == [1 << 20] * len(files)
-        pair.settle()
+        pair.await_acks()
 
         assert differences(pair.backing, pair.copy) == []
 
@@ -59,7 +59,7 @@ def test_a_connection_that_is_over_leaves_nothing_behind(tmp_path: Path) -> None
         for _ in range(4):
             pair.join(keys)
             (pair.mount / "file").write_text("x")
-            pair.settle()
+            pair.await_acks()
             pair.primary.do("detach")
             pair.secondary.wait_for("ended")
             engines = (pair.primary, pair.secondary)

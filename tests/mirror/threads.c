@@ -23,14 +23,14 @@
 #include "api.h"
 #include "wire.h"
 
-#define SESSION 7
-#define EPOCH	3
-#define FILES	4
-#define FIRST	2 // the fid of the first file
-#define ROOM	8192
-#define FRAMES	20000
-#define SYNCS	5
-#define SILENCE 20000 // ms: then something hangs
+#define STREAM_ID 7
+#define EPOCH	  3
+#define FILES	  4
+#define FIRST	  2 // the fid of the first file
+#define ROOM	  8192
+#define FRAMES	  20000
+#define SYNCS	  5
+#define SILENCE	  20000 // ms: then something hangs
 
 static atomic_bool shut;
 static atomic_int entered;
@@ -75,7 +75,7 @@ static uint64_t emit(struct frame frame, const void *payload, size_t size)
 	frame.epoch = EPOCH;
 	frame.seq = ++seq;
 	frame.size = (uint32_t)size;
-	frame.sum = wire_frame_sum(SESSION, &frame, wire_hash(SESSION, payload, size));
+	frame.sum = wire_frame_sum(STREAM_ID, &frame, wire_hash(STREAM_ID, payload, size));
 	memcpy(whole, &frame, sizeof(frame));
 	memcpy(whole + sizeof(frame), payload, size);
 	if (send(line, whole, sizeof(frame) + size, MSG_NOSIGNAL) != (ssize_t)(sizeof(frame) + size))
@@ -118,7 +118,8 @@ static bool take_ack(int timeout_ms)
 		return false;
 	if (recv(line, &ack, sizeof(ack), MSG_WAITALL) != sizeof(ack))
 		return false;
-	if (ack.magic != ACK_MAGIC || ack.sum != wire_ack_sum(SESSION, &ack) || ack.kind == ACK_ERROR || ack.seq > seq)
+	if (ack.magic != ACK_MAGIC || ack.sum != wire_ack_sum(STREAM_ID, &ack) || ack.kind == ACK_ERROR ||
+	    ack.seq > seq)
 		fail("an acknowledgement that means nothing");
 	alive += ack.kind == ACK_ALIVE;
 	if (ack.seq > applied)
@@ -215,7 +216,7 @@ int main(int count, char **words)
 		return 3;
 	int root = open(words[1], O_RDONLY | O_DIRECTORY);
 	struct receiver_config config = {
-	    .backing = root, .fd = ends[0], .stop_fd = -1, .session = SESSION, .epoch = EPOCH};
+	    .backing = root, .fd = ends[0], .stop_fd = -1, .stream_id = STREAM_ID, .epoch = EPOCH};
 
 	srand(1);
 	line = ends[1];

@@ -18,43 +18,52 @@ import pytest
 from farmd.base.errors import KernelError
 from farmd.mirror.activitylog import journal, logkeeper
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
+from farmd.mirror.activitylog.extents import (
+    Bitmap,
+    EverythingMark,
+    Extent,
+    ExtentKind,
+    LastSeen,
+    Line,
+    Mark,
+    extent_of_name,
+)
 from farmd.mirror.activitylog.journal import BLOCK_BYTES, JournalDamaged
 from farmd.mirror.activitylog.journalfile import HALF_BYTES, JournalFile, clear, load
-from farmd.mirror.activitylog.zones import Bitmap, EverythingMark, LastSeen, Line, Mark, Zone, ZoneKind, zone_of_name
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
 
 MIRROR = bytes(range(16))
 FOLDERS = [b"folder-%d" % number for number in range(2)]
-LARGE = [Zone(ZoneKind.DATA, b"large-%d" % file, number) for file in range(2) for number in range(2)]
-WHOLE = [Zone(ZoneKind.WHOLE, b"large-%d" % file) for file in range(2)]
+LARGE = [Extent(ExtentKind.DATA, b"large-%d" % file, number) for file in range(2) for number in range(2)]
+WHOLE = [Extent(ExtentKind.WHOLE, b"large-%d" % file) for file in range(2)]
 
 
-def small(folder: bytes, file: int) -> Zone:
-    return Zone(ZoneKind.DATA, folder + b"/small-%d" % file)
+def small(folder: bytes, file: int) -> Extent:
+    return Extent(ExtentKind.DATA, folder + b"/small-%d" % file)
 
 
-def names(bitmap: Bitmap, zone: Zone, mask: int) -> bool:
-    """Whether the bitmap has every block of `mask` in `zone`."""
-    if zone.kind is not ZoneKind.NAMES and Zone(ZoneKind.WHOLE, zone.handle) in bitmap.marks:
+def names(bitmap: Bitmap, extent: Extent, mask: int) -> bool:
+    """Whether the bitmap has every block of `mask` in `extent`."""
+    if extent.kind is not ExtentKind.NAMES and Extent(ExtentKind.WHOLE, extent.handle) in bitmap.marks:
         return True
-    mark = bitmap.marks.get(zone)
-    return mark is not None and mask & ~(zone.full if mark.compare else mark.mask) == 0
+    mark = bitmap.marks.get(extent)
+    return mark is not None and mask & ~(extent.full if mark.compare else mark.mask) == 0
 
 
 class DataPath:
-    """The data path: tells zones once in a generation, and changes nothing before the journal has the lines."""
+    """The data path: tells extents once in a generation, and changes nothing before the journal has the lines."""
 
     def __init__(self, rng: random.Random, log: ActivityLog, spoil: Callable[[Line], bool] = lambda _: False) -> None:
         self.rng, self.log, self.spoil = rng, log, spoil
         self.paired = False
         self.number = 0
-        self.reported: set[tuple[bool, Zone, int]] = set()
-        self.differs: dict[Zone, int] = {}
+        self.reported: set[tuple[bool, Extent, int]] = set()
+        self.differs: dict[Extent, int] = {}
         self.journal = Bitmap()
         self.taken = Batch()
         self.homes = {small(folder, file): folder for folder in FOLDERS for file in range(3)}
-        self.homes |= {zone_of_name(folder, b"name-%d" % name): folder for folder in FOLDERS for name in range(3)}
+        self.homes |= {extent_of_name(folder, b"name-%d" % name): folder for folder in FOLDERS for name in range(3)}
         self.write()
 
     def write(self) -> None:
@@ -67,39 +76,39 @@ class DataPath:
                 self.journal.apply((line,))
             self.check()
 
-    def covers(self, bitmap: Bitmap, zone: Zone, mask: int) -> bool:
-        if bitmap.everything or names(bitmap, zone, mask):
+    def covers(self, bitmap: Bitmap, extent: Extent, mask: int) -> bool:
+        if bitmap.everything or names(bitmap, extent, mask):
             return True
-        return zone in self.homes and names(bitmap, Zone(ZoneKind.NAMES, self.homes[zone]), 1)
+        return extent in self.homes and names(bitmap, Extent(ExtentKind.NAMES, self.homes[extent]), 1)
 
     def check(self) -> None:
-        for zone, mask in self.differs.items():
-            assert self.covers(self.journal, zone, mask), f"{zone} {mask:x} is not covered"
+        for extent, mask in self.differs.items():
+            assert self.covers(self.journal, extent, mask), f"{extent} {mask:x} is not covered"
 
-    def coarse(self, zone: Zone) -> None:
-        if (True, zone, 0) not in self.reported:
-            self.reported.add((True, zone, 0))
+    def coarse(self, extent: Extent) -> None:
+        if (True, extent, 0) not in self.reported:
+            self.reported.add((True, extent, 0))
             self.event()
-            self.log.coarse(zone)
+            self.log.coarse(extent)
             self.write()
 
-    def fine(self, zone: Zone, mask: int) -> None:
-        if not self.paired and (zone.kind is ZoneKind.NAME or (False, zone, mask) not in self.reported):
-            self.reported.add((False, zone, mask))
+    def fine(self, extent: Extent, mask: int) -> None:
+        if not self.paired and (extent.kind is ExtentKind.NAME or (False, extent, mask) not in self.reported):
+            self.reported.add((False, extent, mask))
             self.event()
-            self.log.fine(zone, mask)
+            self.log.fine(extent, mask)
 
     def event(self) -> None:
         self.number += 1
         self.log.reached(self.number)
 
     def change(self) -> None:
-        zone = self.rng.choice([*LARGE, *WHOLE, *self.homes])
-        mask = 1 << self.rng.randrange(4) if zone.kind is ZoneKind.DATA else 1
-        self.coarse(Zone(ZoneKind.NAMES, self.homes[zone]) if zone in self.homes else zone)
-        if zone not in WHOLE:
-            self.fine(zone, mask)
-        self.differs[zone] = self.differs.get(zone, 0) | mask
+        extent = self.rng.choice([*LARGE, *WHOLE, *self.homes])
+        mask = 1 << self.rng.randrange(4) if extent.kind is ExtentKind.DATA else 1
+        self.coarse(Extent(ExtentKind.NAMES, self.homes[extent]) if extent in self.homes else extent)
+        if extent not in WHOLE:
+            self.fine(extent, mask)
+        self.differs[extent] = self.differs.get(extent, 0) | mask
         self.check()
 
     def cool(self) -> None:
@@ -131,13 +140,13 @@ class DataPath:
         self.write()
         batch = self.taken
         taken = Bitmap({z: Mark(z, batch.fine.get(z, 0), z in batch.suspect) for z in batch.fine | batch.suspect})
-        sent = {zone: mask for zone, mask in self.differs.items() if self.covers(taken, zone, mask)}
+        sent = {extent: mask for extent, mask in self.differs.items() if self.covers(taken, extent, mask)}
         assert self.log.everything or sent == self.differs, "memory knows less than the journal"
         before, self.differs = self.differs, {}
         for _ in range(self.rng.randrange(3)):
             self.change()
         since = self.differs
-        self.differs = {zone: before.get(zone, 0) | since.get(zone, 0) for zone in before | since}
+        self.differs = {extent: before.get(extent, 0) | since.get(extent, 0) for extent in before | since}
         what = self.rng.choice(("broken", "under way", "durable"))
         if what == "broken":
             self.taken = Batch()
@@ -163,7 +172,7 @@ class DataPath:
 @pytest.mark.parametrize("seed", range(30))
 def test_whatever_differs_is_covered_at_every_write(seed: int) -> None:
     rng = random.Random(seed)
-    path = DataPath(rng, ActivityLog(Bounds(zones=rng.choice((6, 1000)))))
+    path = DataPath(rng, ActivityLog(Bounds(extents=rng.choice((6, 1000)))))
     for _ in range(100):
         if rng.random() < 0.75:
             path.change()
@@ -176,7 +185,7 @@ def test_whatever_differs_is_covered_at_every_write(seed: int) -> None:
 
 def test_a_line_that_is_not_written_is_noticed() -> None:
     def forget(line: Line) -> bool:
-        return isinstance(line, Mark) and line.zone.handle == b"large-0" and line.compare
+        return isinstance(line, Mark) and line.extent.handle == b"large-0" and line.compare
 
     path = DataPath(random.Random(1), ActivityLog(Bounds()), forget)
 
@@ -190,21 +199,21 @@ def test_a_line_that_is_not_written_is_noticed() -> None:
 
 def test_what_a_crash_left_is_suspect_and_exact_blocks_are_not() -> None:
     exact, hot = Mark(LARGE[0], 0b101, False), Mark(LARGE[1], 0b1, True)
-    folder = Mark(Zone(ZoneKind.NAMES, FOLDERS[0]), 0, True)
+    folder = Mark(Extent(ExtentKind.NAMES, FOLDERS[0]), 0, True)
     bitmap = Bitmap()
     bitmap.apply((exact, hot, folder, LastSeen(b"large-0", FOLDERS[0], b"data")))
     log = ActivityLog(Bounds(), bitmap)
     batch = log.take()
     assert batch.fine == {LARGE[0]: 0b101}
-    assert batch.suspect == {LARGE[1]: LARGE[1].full, folder.zone: 1}
+    assert batch.suspect == {LARGE[1]: LARGE[1].full, folder.extent: 1}
     assert batch.last_seen == {b"large-0": (FOLDERS[0], b"data")}
 
 
 def test_too_much_becomes_everything_until_a_checkpoint() -> None:
-    log = ActivityLog(Bounds(zones=3))
+    log = ActivityLog(Bounds(extents=3))
     for number in range(10):
         log.reached(number)
-        log.coarse(Zone(ZoneKind.INODE, b"file-%d" % number))
+        log.coarse(Extent(ExtentKind.INODE, b"file-%d" % number))
     assert log.everything
     assert log.wants_dump
     assert log.bitmap().everything
@@ -236,7 +245,7 @@ def test_the_journal_keeps_names_and_places(tmp_path: Path) -> None:
     name = bytes(range(1, 256)).replace(b"/", b"x")
     bitmap.apply(
         [
-            Mark(zone_of_name(b"p" * 132, name), 1, False),
+            Mark(extent_of_name(b"p" * 132, name), 1, False),
             Mark(LARGE[0], 3, False),
             LastSeen(b"large-0", b"parent", name),
         ]
@@ -260,7 +269,7 @@ def test_a_dump_follows_when_a_half_is_full(tmp_path: Path) -> None:
     file.begin(Bitmap())
     count = 0
     while not file.wants_dump:
-        assert file.append([Mark(Zone(ZoneKind.INODE, b"h%d" % count), 1, False)])
+        assert file.append([Mark(Extent(ExtentKind.INODE, b"h%d" % count), 1, False)])
         count += 1
     assert file.begin(file.read())
     file.close()
@@ -272,9 +281,9 @@ def test_only_what_counts_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     file = JournalFile(tmp_path / "journal", MIRROR)
     file.begin(Bitmap())
     for number in range(200):
-        file.append([Mark(Zone(ZoneKind.INODE, b"h%d" % number), 1, False)])
+        file.append([Mark(Extent(ExtentKind.INODE, b"h%d" % number), 1, False)])
     wanted = Bitmap()
-    wanted.apply([Mark(Zone(ZoneKind.INODE, b"last"), 1, True)])
+    wanted.apply([Mark(Extent(ExtentKind.INODE, b"last"), 1, True)])
     file.begin(wanted)
     file.close()
     reads: list[int] = []
@@ -295,8 +304,8 @@ def test_a_dump_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path,
     """The newer half is looked at first; it does not count before its last block is there."""
     file = JournalFile(tmp_path / "journal", MIRROR)
     older, newer = Bitmap(), Bitmap()
-    older.apply(Mark(Zone(ZoneKind.INODE, b"h%d" % number), 1, False) for number in range(300))
-    newer.apply(Mark(Zone(ZoneKind.INODE, b"n%d" % number), 1, False) for number in range(600))
+    older.apply(Mark(Extent(ExtentKind.INODE, b"h%d" % number), 1, False) for number in range(300))
+    newer.apply(Mark(Extent(ExtentKind.INODE, b"n%d" % number), 1, False) for number in range(600))
     file.begin(older)
     file.begin(newer)
     blocks = journal.begin(MIRROR, 2, newer)[0]
@@ -316,7 +325,7 @@ def test_any_prefix_of_the_writes_is_a_journal(cut: int) -> None:
     halves = [bytearray(b"?" * (HALF_BYTES // 64)) for _ in range(2)]
     blocks, at = journal.begin(MIRROR, 1, Bitmap())
     for number in range(4):
-        more, at = journal.append(MIRROR, at, [Mark(Zone(ZoneKind.INODE, b"h%d" % number), 1, True)])
+        more, at = journal.append(MIRROR, at, [Mark(Extent(ExtentKind.INODE, b"h%d" % number), 1, True)])
         blocks += more
     data = b"".join(block.data for block in blocks)
     kept = data[: cut * 2048]

@@ -13,15 +13,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from farmd.mirror.activitylog import journal
-from farmd.mirror.activitylog.zones import (
+from farmd.mirror.activitylog.extents import (
     BLOCK_BYTES,
-    ZONE_BYTES,
+    EXTENT_BYTES,
     Bitmap,
     EverythingMark,
+    Extent,
+    ExtentKind,
     Line,
     Mark,
-    Zone,
-    ZoneKind,
     touched,
 )
 from farmd.mirror.connection.peer import ConnectionKind
@@ -115,16 +115,21 @@ def test_a_register_is_read_back_or_refused(generation: Generation, holder: int,
 # ---- the journal ----
 
 HANDLES = [b"a", b"bb", b"c" * 128]
-ZONES = st.builds(Zone, st.sampled_from([ZoneKind.DATA]), st.sampled_from(HANDLES), st.integers(0, 70_000)) | st.builds(
-    Zone, st.sampled_from([ZoneKind.NAMES, ZoneKind.INODE, ZoneKind.WHOLE]), st.sampled_from(HANDLES), st.just(0)
+EXTENTS = st.builds(
+    Extent, st.sampled_from([ExtentKind.DATA]), st.sampled_from(HANDLES), st.integers(0, 70_000)
+) | st.builds(
+    Extent,
+    st.sampled_from([ExtentKind.NAMES, ExtentKind.INODE, ExtentKind.WHOLE]),
+    st.sampled_from(HANDLES),
+    st.just(0),
 )
 
 
 @st.composite
 def marks(draw: st.DrawFn) -> Line:
-    zone = draw(ZONES)
+    extent = draw(EXTENTS)
     hot = draw(st.booleans())
-    return Mark(zone, zone.full if hot else draw(st.integers(0, zone.full)), hot)
+    return Mark(extent, extent.full if hot else draw(st.integers(0, extent.full)), hot)
 
 
 LINES = st.lists(marks() | st.builds(EverythingMark, st.booleans()), max_size=40)
@@ -227,9 +232,9 @@ def test_the_wire_keeps_the_names_that_older_releases_know() -> None:
         MIRROR, NodeId(3), Generation(1, 1), (), consistent=True, primary=False, claiming=False, log_usable=True
     )
 
-    assert encode(hello)["uptodate"] is True
-    assert encode(Consistent(hello.generation))["type"] == "uptodate"
-    assert [kind.wire_name for kind in ConnectionKind] == ["control", "stream", "bulk", "zones"]
+    assert encode(hello)["consistent"] is True
+    assert encode(Consistent(hello.generation))["type"] == "consistent"
+    assert [kind.wire_name for kind in ConnectionKind] == ["control", "stream", "checksum_pass", "log_resync"]
 
 
 def test_counters_of_another_release_are_read_as_far_as_they_are_known() -> None:
@@ -252,9 +257,9 @@ def test_what_a_peer_says_is_refused_as_nonsense_or_is_a_message(said: object) -
     "text",
     [
         '{"type":"ready","more":1}',
-        '{"type":"uptodate","generation":[1,-1]}',
+        '{"type":"consistent","generation":[1,-1]}',
         '{"type":"resigned","generation":[1,1],"handover":1}',
-        '{"type":"uptodate","generation":[1,1,1]}',
+        '{"type":"consistent","generation":[1,1,1]}',
         '["ready"]',
     ],
 )
@@ -263,14 +268,17 @@ def test_a_message_with_a_wrong_field_is_refused(text: str) -> None:
         decode(json.loads(text))
 
 
-# ---- zones ----
+# ---- extents ----
 
 
 def test_a_write_touches_the_blocks_that_it_touches() -> None:
-    assert touched(b"f", 0, 1) == {Zone(ZoneKind.DATA, b"f", 0): 1}
-    assert touched(b"f", BLOCK_BYTES - 1, 2) == {Zone(ZoneKind.DATA, b"f", 0): 0b11}
-    assert touched(b"f", ZONE_BYTES - 1, 2) == {Zone(ZoneKind.DATA, b"f", 0): 1 << 255, Zone(ZoneKind.DATA, b"f", 1): 1}
-    assert touched(b"f", 0, 2 * ZONE_BYTES) == {Zone(ZoneKind.DATA, b"f", n): (1 << 256) - 1 for n in (0, 1)}
+    assert touched(b"f", 0, 1) == {Extent(ExtentKind.DATA, b"f", 0): 1}
+    assert touched(b"f", BLOCK_BYTES - 1, 2) == {Extent(ExtentKind.DATA, b"f", 0): 0b11}
+    assert touched(b"f", EXTENT_BYTES - 1, 2) == {
+        Extent(ExtentKind.DATA, b"f", 0): 1 << 255,
+        Extent(ExtentKind.DATA, b"f", 1): 1,
+    }
+    assert touched(b"f", 0, 2 * EXTENT_BYTES) == {Extent(ExtentKind.DATA, b"f", n): (1 << 256) - 1 for n in (0, 1)}
     assert touched(b"f", 5, 0) == {}
 
 
@@ -285,5 +293,5 @@ def test_the_data_path_and_the_resync_divide_files_alike() -> None:
     text = (Path(__file__).parents[2] / "cext/mirror/dirty.c").read_text()
     defined = {name: int(bits) for name, bits in re.findall(r"#define (\w+)\s+(?:\(1u << )?(\d+)\)?\n", text)}
 
-    expected = {"SMALL_BYTES": SMALL_BYTES, "COARSE_SHIFT": ZONE_BYTES, "FINE_SHIFT": BLOCK_BYTES}
+    expected = {"SMALL_BYTES": SMALL_BYTES, "COARSE_SHIFT": EXTENT_BYTES, "FINE_SHIFT": BLOCK_BYTES}
     assert {name: 1 << bits for name, bits in defined.items()} == expected

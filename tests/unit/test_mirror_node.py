@@ -30,7 +30,7 @@ from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.arbiters import Arbiter
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.child import ChildProcess
-from farmd.mirror.node.disk import RECORDS, RecordFile
+from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
@@ -53,7 +53,7 @@ CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1
 
 def _agent(folder: Path) -> Agent:
     """A node that has nothing open but its record."""
-    none = dict.fromkeys(("keys", "image"), None) | dict.fromkeys(("lock", "root", "records"), -1)
+    none = dict.fromkeys(("keys", "image"), None) | dict.fromkeys(("lock", "root", "receiver_folder"), -1)
     return Agent(CONFIG, folder, cast(AgentFiles, SimpleNamespace(**none, record=RecordFile(folder / "record"))))
 
 
@@ -357,7 +357,7 @@ def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
 def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
-        (tmp_path / RECORDS).mkdir()
+        (tmp_path / RECEIVER_FOLDER).mkdir()
         agent.journal.clear()
         assert agent.journal.recover(is_new=False)
         dead = SimpleNamespace(do=AsyncMock(side_effect=KernelError("the data path", "it has ended", "Wait")))

@@ -31,7 +31,7 @@ nodes = ["node1", "node2"]
 directories = ["/srv/db"]
 services = ["{service}"]
 """
-ENDED = {"at": "2026-08-01T03:30:02.000Z", "good": True, "seconds": 1.25, "said": "42 rows", "held_ms": 20}
+ENDED = {"at": "2026-08-01T03:30:02.000Z", "good": True, "seconds": 1.25, "said": "42 rows", "paused_ms": 20}
 
 
 def keeper_of(config: ModuleConfig) -> Any:

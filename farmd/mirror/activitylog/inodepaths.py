@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from farmd.base import handles
-from farmd.mirror.activitylog.zones import Place, Zone, ZoneKind
+from farmd.mirror.activitylog.extents import Extent, ExtentKind, Place
 from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
@@ -48,15 +48,15 @@ class InodePaths:
             self._folders[handle] = self._find_folder(handle)
         return self._folders[handle]
 
-    def paths_and_folders(self, zones: Iterable[Zone]) -> tuple[set[bytes], set[bytes]]:
-        """The paths of NAME zones, and the directories of NAMES zones, without what is gone. Raises Unfindable."""
+    def paths_and_folders(self, extents: Iterable[Extent]) -> tuple[set[bytes], set[bytes]]:
+        """The paths of NAME extents, and the directories of NAMES extents, without what is gone. Raises Unfindable."""
         paths, folders = set[bytes](), set[bytes]()
-        for zone in zones:
-            if zone.kind is ZoneKind.NAME:
-                parent, name = zone.named
+        for extent in extents:
+            if extent.kind is ExtentKind.NAME:
+                parent, name = extent.named
                 if (folder := self.folder(parent)) is not None:
                     paths.add(join(folder, name))
-            elif zone.kind is ZoneKind.NAMES and (folder := self.folder(zone.handle)) is not None:
+            elif extent.kind is ExtentKind.NAMES and (folder := self.folder(extent.handle)) is not None:
                 folders.add(folder)
         return paths, folders
 

@@ -6,8 +6,8 @@ edition begins in the other half. The reader takes the newest half whose dump is
 the first bad one. No block is written twice in one edition, so a write that a crash interrupts spoils only its own
 block. No change relied on that block: the changes were still waiting for it.
 
-The writer must keep two promises. A change begins only when the block that names its zone is durable, *and all blocks
-before it*. A line that clears bits of a zone is written only when both disks have the same contents there.
+The writer must keep two promises. A change begins only when the block that names its extent is durable, *and all blocks
+before it*. A line that clears bits of an extent is written only when both disks have the same contents there.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from farmd.mirror.activitylog.zones import (
-    MAX_ZONE_HANDLE_BYTES,
+from farmd.mirror.activitylog.extents import (
+    MAX_EXTENT_HANDLE_BYTES,
     Bitmap,
     EverythingMark,
+    Extent,
+    ExtentKind,
     LastSeen,
     Line,
     Mark,
-    Zone,
-    ZoneKind,
 )
 
 BLOCK_BYTES = 4096
@@ -34,11 +34,11 @@ _HEAD = struct.Struct("<4sI16sQIIH2x")
 """Magic, CRC-32 of what follows, mirror, edition, block number, blocks in the dump, bytes of lines."""
 _CRC_END = 8
 _LINE = struct.Struct("<BBHHI")
-"""Kind (0: EverythingMark, 255: LastSeen, else the ZoneKind), flags, bytes of handle, bytes of mask, zone's number."""
+"""Kind (0: EverythingMark, 255: LastSeen, else ExtentKind), flags, bytes of handle, bytes of mask, extent's number."""
 _EVERYTHING, _LAST_SEEN = 0, 255
 _COMPARE, _OFF = 1, 2
 """Flags of a Mark, and of an EverythingMark."""
-ROOM_BYTES = BLOCK_BYTES - _HEAD.size
+_LINES_BYTES = BLOCK_BYTES - _HEAD.size
 
 
 class JournalDamaged(Exception):
@@ -143,7 +143,7 @@ def _chunks(lines: Sequence[Line]) -> Iterator[bytes]:
     chunk = b""
     for line in lines:
         packed = _pack(line)
-        if len(chunk) + len(packed) > ROOM_BYTES:
+        if len(chunk) + len(packed) > _LINES_BYTES:
             yield chunk
             chunk = b""
         chunk += packed
@@ -157,10 +157,14 @@ def _pack(line: Line) -> bytes:
     if isinstance(line, LastSeen):
         where = bytes((len(line.parent),)) + line.parent + line.name
         return _LINE.pack(_LAST_SEEN, 0, len(line.handle), len(where), 0) + line.handle + where
-    zone, mask = line.zone, line.mask.to_bytes((line.mask.bit_length() + 7) // 8, "little")
-    if len(zone.handle) > MAX_ZONE_HANDLE_BYTES:
-        raise ValueError(f"a handle of {len(zone.handle)} bytes, more than {MAX_ZONE_HANDLE_BYTES}")
-    return _LINE.pack(zone.kind, _COMPARE * line.compare, len(zone.handle), len(mask), zone.number) + zone.handle + mask
+    extent, mask = line.extent, line.mask.to_bytes((line.mask.bit_length() + 7) // 8, "little")
+    if len(extent.handle) > MAX_EXTENT_HANDLE_BYTES:
+        raise ValueError(f"a handle of {len(extent.handle)} bytes, more than {MAX_EXTENT_HANDLE_BYTES}")
+    return (
+        _LINE.pack(extent.kind, _COMPARE * line.compare, len(extent.handle), len(mask), extent.number)
+        + extent.handle
+        + mask
+    )
 
 
 def _lines(chunk: bytes) -> Iterator[Line]:
@@ -176,4 +180,4 @@ def _lines(chunk: bytes) -> Iterator[Line]:
         elif kind == _LAST_SEEN:
             yield LastSeen(handle, rest[1 : 1 + rest[0]], rest[1 + rest[0] :])
         else:
-            yield Mark(Zone(ZoneKind(kind), handle, number), int.from_bytes(rest, "little"), bool(flags & _COMPARE))
+            yield Mark(Extent(ExtentKind(kind), handle, number), int.from_bytes(rest, "little"), bool(flags & _COMPARE))

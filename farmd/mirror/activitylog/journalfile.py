@@ -12,8 +12,8 @@ from pathlib import Path
 from farmd.base.durable import sync_folder, write_all
 from farmd.base.handles import scoped
 from farmd.mirror.activitylog import journal
+from farmd.mirror.activitylog.extents import Bitmap, Line
 from farmd.mirror.activitylog.journal import BLOCK_BYTES, Block, BlockPosition, JournalDamaged
-from farmd.mirror.activitylog.zones import Bitmap, Line
 
 HALF_BYTES = 16 << 20
 _HALF_BLOCKS = HALF_BYTES // BLOCK_BYTES

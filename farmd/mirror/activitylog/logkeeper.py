@@ -2,7 +2,7 @@
 """Keeps the activity log of a mounted directory: what a change may touch is in the journal before the change begins.
 
 The first thread writes the data path's events to the journal and confirms them. Changes wait for that. The second
-thread keeps the number of hot zones low, by a checkpoint of both nodes, or by `ActivityLog.cool` while the peer is
+thread keeps the number of hot extents low, by a checkpoint of both nodes, or by `ActivityLog.cool` while the peer is
 away. One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for
 the first thread.
 """
@@ -20,13 +20,13 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
+from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import JournalFile
-from farmd.mirror.activitylog.zones import Bitmap, Place, Zone, ZoneKind, touched, zone_of_name
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
-"""Time between checkpoints while paired. After a crash, all zones that changed since the last one are compared."""
+"""Time between checkpoints while paired. After a crash, all extents that changed since the last one are compared."""
 COOL_S = 5.0
 _WAIT_S = 60.0
 
@@ -64,7 +64,7 @@ class LogKeeper:
         """For the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()
         """Actions that wait for a moment between two changes. Each ANNOUNCING_AGAIN event runs the oldest action."""
-        self._wants_room = threading.Event()
+        self._wants_fewer_hot = threading.Event()
         self._over = threading.Event()
         self._checkpointing = threading.Lock()
         self._checkpoint_ended = threading.Event()
@@ -75,7 +75,7 @@ class LogKeeper:
         self._log.write_to(self._file)
         self._threads = [
             threading.Thread(target=self._take_events, name="mirror-log"),
-            threading.Thread(target=self._make_room, name="mirror-room"),
+            threading.Thread(target=self._keep_few_hot, name="mirror-cool"),
         ]
         for thread in self._threads:
             thread.start()
@@ -83,7 +83,7 @@ class LogKeeper:
     def close(self) -> None:
         """Take the last events, write the journal, and end. No change may be under way any more."""
         self._over.set()
-        self._wants_room.set()
+        self._wants_fewer_hot.set()
         self._checkpoint_ended.set()
         os.write(self._stop_write, b"x")
         for thread in self._threads:
@@ -108,10 +108,10 @@ class LogKeeper:
             blocks, files = self._log.counts()
             return {"dirty_bytes": blocks * 65_536, "dirty_files": files, "dirty_more": self._log.everything}
 
-    def has_little(self, zones: int, blocks: int) -> bool:
+    def has_little(self, extents: int, blocks: int) -> bool:
         """See `ActivityLog.has_little`."""
         with self._lock:
-            return self._log.has_little(zones, blocks)
+            return self._log.has_little(extents, blocks)
 
     @contextmanager
     def changing(self) -> Iterator[ActivityLog]:
@@ -177,13 +177,13 @@ class LogKeeper:
                     for_agent.append(event)
             self._log.write_to(self._file)
             # A peer that was just attached has everything, so a checkpoint now empties the log.
-            room = self._log.has_many_hot_zones or any(event.kind is EventKind.ATTACHED for event in events)
+            is_due = self._log.has_many_hot_extents or any(event.kind is EventKind.ATTACHED for event in events)
         if events:
             self.fs.confirm(events[-1].number)
         for event in for_agent:
             self._tell(event)
-        if room:
-            self._wants_room.set()
+        if is_due:
+            self._wants_fewer_hot.set()
         return len(events)
 
     def _apply(self, event: DataEvent) -> bool:
@@ -194,11 +194,11 @@ class LogKeeper:
             case EventKind.DATA:
                 self._mark(event, touched(handle, event.offset, event.length), where)
             case EventKind.INODE | EventKind.WHOLE:
-                self._mark(event, {Zone(ZoneKind[event.kind.name], handle): 1}, where)
+                self._mark(event, {Extent(ExtentKind[event.kind.name], handle): 1}, where)
             case EventKind.NAMES:
-                log.coarse(Zone(ZoneKind.NAMES, handle))
+                log.coarse(Extent(ExtentKind.NAMES, handle))
             case EventKind.NAME:
-                self._mark(event, {zone_of_name(handle, event.name): 1}, None)
+                self._mark(event, {extent_of_name(handle, event.name): 1}, None)
             case EventKind.OVERFLOW:
                 log.mark_everything()
             case EventKind.ANNOUNCING_AGAIN:
@@ -217,25 +217,25 @@ class LogKeeper:
                 return False
         return True
 
-    def _mark(self, event: DataEvent, zones: dict[Zone, int], where: Place | None) -> None:
-        for zone, mask in zones.items():
+    def _mark(self, event: DataEvent, extents: dict[Extent, int], where: Place | None) -> None:
+        for extent, mask in extents.items():
             if event.waits:
-                self._log.coarse(zone, where)
+                self._log.coarse(extent, where)
             else:
-                self._log.fine(zone, mask, where)
+                self._log.fine(extent, mask, where)
 
-    # ---- the thread that makes room ----
+    # ---- the thread that keeps the number of hot extents low ----
 
-    def _make_room(self) -> None:
+    def _keep_few_hot(self) -> None:
         next_s = time.monotonic() + CHECKPOINT_S
         while True:
-            pressed = self._wants_room.wait(COOL_S)
-            self._wants_room.clear()
+            is_due = self._wants_fewer_hot.wait(COOL_S)
+            self._wants_fewer_hot.clear()
             if self._over.is_set():
                 return
             try:
                 if self.fs.stats().state is MountState.PAIRED:
-                    if (pressed or time.monotonic() >= next_s) and self._has_something():
+                    if (is_due or time.monotonic() >= next_s) and self._has_something():
                         next_s = time.monotonic() + CHECKPOINT_S
                         self.checkpoint()
                 elif self._has_something():
@@ -245,13 +245,13 @@ class LogKeeper:
 
     def _has_something(self) -> bool:
         with self._lock:
-            return self._log.hot_zones > 0 or not self._log.quiet
+            return self._log.hot_extents > 0 or not self._log.quiet
 
     def _do_between_changes(self, act: Callable[[], None]) -> None:
         """Run `act` in the thread that takes events, at a moment between two changes.
 
         Raises KernelError if that thread hangs or has ended. Then `act` is cancelled. If it ran later, it could take
-        zones out of the log that no resync sends.
+        extents out of the log that no resync sends.
         """
         done, given_up = threading.Event(), False
 

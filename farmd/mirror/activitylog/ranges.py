@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Byte ranges of files: turns the masks of zones into ranges, and finds the holes in them."""
+"""Byte ranges of files: turns the masks of extents into ranges, and finds the holes in them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import errno
 import os
 from collections.abc import Iterable, Iterator
 
-from farmd.mirror.activitylog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, Zone, ZoneKind
+from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, Extent, ExtentKind
 
 Range = tuple[int, int]
 """Offset and length in bytes."""
@@ -63,11 +63,11 @@ def runs(numbers: Iterable[int]) -> list[tuple[int, int]]:
     return found
 
 
-def of_masks(masks: dict[Zone, int], zones: list[Zone], size: int) -> list[Range]:
-    """The byte ranges that `masks` marks in the DATA zones of one file. They end at the file's `size` in bytes."""
+def of_masks(masks: dict[Extent, int], extents: list[Extent], size: int) -> list[Range]:
+    """The byte ranges that `masks` marks in the DATA extents of one file. They end at the file's `size` in bytes."""
     found: list[Range] = []
-    for zone in sorted(zone for zone in zones if zone.kind is ZoneKind.DATA):
-        mask, first = masks.get(zone, 0), zone.number * BLOCKS_PER_ZONE
+    for extent in sorted(extent for extent in extents if extent.kind is ExtentKind.DATA):
+        mask, first = masks.get(extent, 0), extent.number * BLOCKS_PER_EXTENT
         for start, end in runs(block for block in range(mask.bit_length()) if mask >> block & 1):
             offset = (first + start) * BLOCK_BYTES
             length = min((first + end) * BLOCK_BYTES, size) - offset

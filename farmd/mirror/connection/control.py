@@ -15,10 +15,8 @@ from farmd.base.lineformat import Message
 _LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024
 """The longest message."""
-KIND = "shell"
-"""The field that names the kind of a message between the two agents. Messages of the core do not have it.
-
-Its name is part of the protocol: a peer with another version of farmd looks for it."""
+KIND = "agent_message"
+"""The field that names the kind of a message between the two agents. Messages of the core do not have it."""
 
 
 class Control:

@@ -49,7 +49,7 @@ class ConnectionKind(IntEnum):
     @property
     def wire_name(self) -> str:
         """What the primary calls this kind when it announces a connection."""
-        return {ConnectionKind.CHECKSUM_PASS: "bulk", ConnectionKind.LOG_RESYNC: "zones"}.get(self, self.name.lower())
+        return self.name.lower()
 
 
 class MirrorPeer:

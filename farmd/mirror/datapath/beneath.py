@@ -21,7 +21,7 @@ from farmd.mirror.datapath.native import checked, library
 
 _HEAD = struct.Struct("=Ii")
 _TYPE = struct.Struct("<I")
-_ROOM = 128
+_MAX_HANDLE_BYTES = 128
 _TRIES = 20
 _AT_EMPTY_PATH = 0x1000
 _PART_SHIFT = 16
@@ -86,10 +86,10 @@ def sync_file_system(fd: int) -> None:
 
 def handle_of(fd: int, part: int = 0) -> bytes:
     """The handle of an open file or O_PATH descriptor in `part`. Raises OSError."""
-    room, mount = libc.buffer(_HEAD.pack(_ROOM, 0) + bytes(_ROOM)), libc.buffer(4)
-    libc.call("name_to_handle_at", fd, b"", room, mount, _AT_EMPTY_PATH)
-    size, kind = _HEAD.unpack_from(room.raw)
-    return pack(kind | part << _PART_SHIFT, room.raw[_HEAD.size : _HEAD.size + size])
+    buffer, mount = libc.buffer(_HEAD.pack(_MAX_HANDLE_BYTES, 0) + bytes(_MAX_HANDLE_BYTES)), libc.buffer(4)
+    libc.call("name_to_handle_at", fd, b"", buffer, mount, _AT_EMPTY_PATH)
+    size, kind = _HEAD.unpack_from(buffer.raw)
+    return pack(kind | part << _PART_SHIFT, buffer.raw[_HEAD.size : _HEAD.size + size])
 
 
 def open_by_handle(root: int, handle: bytes, flags: int) -> int:

@@ -63,8 +63,8 @@ def pipe_to_log() -> int:
     return writing
 
 
-def confine(root: int, records: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
-    """From now on this process can write only below the directories `root` and `records`.
+def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
+    """From now on this process can write only below the directories `root` and `receiver_folder`.
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
     numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
@@ -80,7 +80,7 @@ def confine(root: int, records: int = -1, readable: tuple[Path, ...] = (), log: 
     code = [Path(str(farmd.__file__)).parent, Path(sys.prefix), Path(sys.base_prefix)]
     places = {str(path) for path in (*map(Path, SYSTEM), *code, *readable) if path != Path("/")}
     lines = ffi.new("char[]", os.fsencode("\n".join(sorted(places, key=lambda path: (len(path), path)))))
-    config = ffi.new("struct confine_config *", [root, records, lines])
+    config = ffi.new("struct confine_config *", [root, receiver_folder, lines])
     error = ffi.new("char[]", 200)
     if lib.mirror_confine(config, error, 200) < 0:
         cause = ffi.string(error).decode(errors="replace")

@@ -66,7 +66,7 @@ class EventKind(StrEnum):
     SLOW = "slow"
 
 
-_ACKS = list(AckMode)
+_ACK_MODES = list(AckMode)
 _STATES = list(MountState)
 _KINDS = list(EventKind)
 
@@ -150,7 +150,7 @@ class MirrorFileSystem:
                 "mount_point": ffi.new("char[]", os.fsencode(settings.mount_point)),
                 "excluded": pattern_lines(settings.excluded),
                 "workers": settings.workers,
-                "ack": _ACKS.index(settings.ack),
+                "ack_mode": _ACK_MODES.index(settings.ack),
                 "state": _STATES.index(settings.state),
                 "peer_ms": settings.peer_ms,
                 "lag_bytes": settings.lag_bytes,
@@ -182,14 +182,14 @@ class MirrorFileSystem:
         if code < 0:
             raise KernelError(what, f"{os.strerror(-code)} ({errno.errorcode.get(-code, -code)})", step)
 
-    def attach(self, fd: int, session: int, epoch: int, tls: Tls | None = None) -> None:
+    def attach(self, fd: int, stream_id: int, epoch: int, tls: Tls | None = None) -> None:
         """Send changes to the peer over the connected socket `fd` from now on. Both trees must be equal now.
 
-        `session` must be a number that no earlier stream had. The descriptor is duplicated.
+        `stream_id` must be a number that no earlier stream had. The descriptor is duplicated.
         """
         link = tls.handle if tls else self._ffi.NULL
-        code = self._lib.mirror_attach(self._fs, fd, link, session, epoch)
-        self._check(code, "the peer", "Only a mirror without a peer can take one, under a new session number.")
+        code = self._lib.mirror_attach(self._fs, fd, link, stream_id, epoch)
+        self._check(code, "the peer", "Only a mirror without a peer can take one, under a new stream id.")
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
@@ -214,10 +214,10 @@ class MirrorFileSystem:
 
     def unknown_names(self) -> set[bytes]:
         """Handles (`beneath.pack`) of files that have a name, but none that the data path knows."""
-        room = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
-        count = self._lib.mirror_unknown_names(self._fs, room, _MOST_UNKNOWN_NAMES)
+        buffer = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
+        count = self._lib.mirror_unknown_names(self._fs, buffer, _MOST_UNKNOWN_NAMES)
         self._check(count, "files without a known name", "See that this server has free memory.")
-        return {self._handle(each) for each in room[0:count]}
+        return {self._handle(each) for each in buffer[0:count]}
 
     def look_up(self, path: bytes) -> None:
         """Let the data path learn that a file is at `path`. Nothing happens if no file is there."""
@@ -237,7 +237,7 @@ class MirrorFileSystem:
         self._lib.mirror_confirm(self._fs, number)
 
     def announce_again(self) -> None:
-        """Make the data path forget which zones it has reported. It does so between two changes: ANNOUNCING_AGAIN."""
+        """Make the data path forget which extents it has reported. It does so between two changes: ANNOUNCING_AGAIN."""
         self._lib.mirror_announce_again(self._fs)
 
     def fileno(self) -> int:
@@ -343,10 +343,10 @@ def receive(
     backing: Path,
     fd: int,
     *,
-    session: int,
+    stream_id: int,
     epoch: int,
     stop_fd: int = -1,
-    records: int = -1,
+    receiver_folder: int = -1,
     excluded: Sequence[str] = (),
     tls: Tls | None = None,
 ) -> tuple[int, str]:
@@ -355,7 +355,7 @@ def receive(
     Returns how it ended: 0 if the primary closed it, else an errno; and why.
 
     The stream ends if it touches what `excluded` names. If this node's disk fails a write, the file `untrusted` is made
-    in the folder `records` before the primary is told.
+    in the folder `receiver_folder` before the primary is told.
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """
     ffi, lib = library()
@@ -366,10 +366,10 @@ def receive(
             "fd": fd,
             "tls": tls.handle if tls else ffi.NULL,
             "stop_fd": stop_fd,
-            "session": session,
+            "stream_id": stream_id,
             "epoch": epoch,
             "excluded": pattern_lines(tuple(excluded)) if excluded else ffi.NULL,
-            "records": records,
+            "receiver_folder": receiver_folder,
         }
         lib.receiver_run(ffi.new("struct receiver_config *", config), result)
     return result.code, ffi.string(result.text).decode(errors="replace")

@@ -46,9 +46,9 @@ def pattern_lines(patterns: tuple[str, ...]) -> Any:
 def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
     """XXH3-128 (16 bytes) of each of `count` blocks from byte `offset` on, or up to the file's end. Raises OSError."""
     ffi, lib = library()
-    room = ffi.new("uint8_t[]", 16 * count)
-    done = checked(lib.mirror_digest_blocks(fd, offset, block_bytes, count, room))
-    return bytes(ffi.buffer(room, 16 * done))
+    buffer = ffi.new("uint8_t[]", 16 * count)
+    done = checked(lib.mirror_digest_blocks(fd, offset, block_bytes, count, buffer))
+    return bytes(ffi.buffer(buffer, 16 * done))
 
 
 def punch(fd: int, offset: int, length: int) -> None:
@@ -67,5 +67,5 @@ def written_pieces() -> list[int]:
     Returns at most `MOST_PIECES` pieces. The next call returns the rest.
     """
     ffi, lib = library()
-    room = ffi.new("uint32_t[]", MOST_PIECES)
-    return list(room[0 : lib.receiver_written(room, MOST_PIECES)])
+    buffer = ffi.new("uint32_t[]", MOST_PIECES)
+    return list(buffer[0 : lib.receiver_written(buffer, MOST_PIECES)])

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m farmd.mirror.datapath.removal FOLDER` forgets this node's part of a stopped mirror.
 
-FOLDER, which holds the node's settings and records, is deleted. The replicated directories keep their files and are
+FOLDER, which holds the node's settings and state, is deleted. The replicated directories keep their files and are
 ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. In image mode the
 files are first copied out of the image (`packing`).
 

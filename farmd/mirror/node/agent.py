@@ -100,11 +100,11 @@ class Agent:
             do.PublishEvent(do.MirrorEventType.SNAPSHOT_LOST, f"this copy: {why}", {})
         )
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
-        self._children = children = SpareChild(root, files.lock, files.records)
+        self._children = children = SpareChild(root, files.lock, files.receiver_folder)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
         self.secondary = SecondarySide(config, files, children.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
-        self.resync = Resync(config, keys, folder / disk.RECORDS, root, self.peer, self.primary.pace)
+        self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
@@ -346,7 +346,7 @@ class Agent:
         except FarmError as error:  # Not OSError: after that the caller must not go on and trust the log.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
-        sync_folder(self.folder / disk.RECORDS)
+        sync_folder(self.folder / disk.RECEIVER_FOLDER)
 
     # ---- people ----
 

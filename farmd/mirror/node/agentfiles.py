@@ -44,7 +44,7 @@ class AgentFiles:
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
             """The backing directory, or one root over several of them."""
-            self.records = disk.records(folder)
+            self.receiver_folder = disk.open_receiver_folder(folder)
             """What the receiving process may write besides the copy."""
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)

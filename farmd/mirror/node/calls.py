@@ -41,8 +41,8 @@ class AgentCalls:
     async def answer(self, what: str, arguments: Message) -> Message:
         """Answer `status` or `is-replaced`, or carry out an `order` (`verb`, `body`).
 
-        On a secondary, `hold` pauses the stream for `ms` milliseconds, and `written` tells where the stream has changed
-        the files. Raises FarmError.
+        On a secondary, `pause` pauses the stream for `ms` milliseconds, and `written` tells where the stream has
+        changed the files. Raises FarmError.
         """
         if what == "status":
             return {"data": await agent_status(self._agent)}
@@ -50,7 +50,7 @@ class AgentCalls:
             return {"data": await self._is_replaced()}
         if what == "order":
             return {"data": await self._carry_out(arguments["verb"], arguments["body"])}
-        if what == "hold":
+        if what == "pause":
             await self._agent.secondary.pause(int(arguments["ms"]))
             return {}
         if what == "written":

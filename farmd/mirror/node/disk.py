@@ -20,10 +20,9 @@ from farmd.mirror.datapath.kernelmounts import mounted_in
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
-RECORDS = "records"
+RECEIVER_FOLDER = "receiver"
 """The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marker files.
 
-The node's record is not in this folder.
 A hostile receiver can put anything there. So others follow no name in it, and open its files only by `open_regular`.
 """
 _NO_ROOM_BYTES = 64 << 20
@@ -31,9 +30,9 @@ _NO_ROOM_BYTES = 64 << 20
 _LOOK_S = 1.0
 
 
-def records(folder: Path) -> int:
-    """Make the folder RECORDS, and open it."""
-    path = folder / RECORDS
+def open_receiver_folder(folder: Path) -> int:
+    """Make the folder RECEIVER_FOLDER, and open it."""
+    path = folder / RECEIVER_FOLDER
     path.mkdir(mode=0o700, exist_ok=True)
     return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 

@@ -51,7 +51,7 @@ class Mounting:
             "go-alone": lambda _, __: self._fs.go_alone(),
             "refuse": lambda _, __: self._fs.refuse(),
             "detach": lambda _, __: self._fs.detach(),
-            "settle": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
+            "await-acks": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
@@ -117,7 +117,7 @@ class Mounting:
 
     def _attach(self, order: Message, fds: list[int]) -> None:
         self._find_names()
-        self._fs.attach(fds[0], order["session"], order["epoch"], _tls(order, fds[0]))
+        self._fs.attach(fds[0], order["stream_id"], order["epoch"], _tls(order, fds[0]))
 
     def _freeze(self, _: Message, __: list[int]) -> None:
         self._find_names()
@@ -204,7 +204,7 @@ class Mounting:
 
         def attach() -> None:
             self._find_names()
-            self._fs.attach(stream, order["session"], order["epoch"], tls)
+            self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
 
         return resync.run(attach)
 

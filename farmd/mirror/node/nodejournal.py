@@ -14,9 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
+from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
-from farmd.mirror.activitylog.zones import Bitmap
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
@@ -31,7 +31,7 @@ The agent makes it in three cases:
 - at its start, if the backing directory was not covered, so that programs could write there;
 - while it waits for the data path to write "everything" into the journal.
 """
-UNTRUSTED = "records/untrusted"
+UNTRUSTED = "receiver/untrusted"
 """This file says that the copy's disk has failed a write.
 
 The agent or the receiving process (`cext/mirror/syncs.c`) makes it. It is removed when a resync has read the whole copy
@@ -121,8 +121,8 @@ class NodeJournal:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
 
         A power loss could take that data, and no log names it. The caller begins to sync the copy at once, which takes
-        seconds. After the sync the journal names only single zones again. Listing the exact zones instead would cost
-        the secondary a note for every write.
+        seconds. After the sync the journal names only single extents again. Listing the exact extents instead would
+        cost the secondary a note for every write.
         """
         try:
             bitmap = load(self.path, self.owner)

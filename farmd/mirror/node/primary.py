@@ -275,7 +275,7 @@ class PrimarySide:
     async def await_acks(self) -> None:
         """Wait until the peer has applied every change. Raises TimeoutError."""
         try:
-            await self._data_path().do("settle", timeout_ms=int(self._config.freeze_s * 1000))
+            await self._data_path().do("await-acks", timeout_ms=int(self._config.freeze_s * 1000))
         except KernelError as error:
             raise TimeoutError("the peer is behind") from error
 
@@ -310,7 +310,7 @@ class PrimarySide:
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
         ended = self._begins("resync")
-        await child.do("resync", link.fileno(), stream.fileno(), session=token, epoch=epoch, **pace, **self._tls)
+        await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
         try:
             result = await ended
         except asyncio.CancelledError:
@@ -328,7 +328,7 @@ class PrimarySide:
     async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:
         """Send every change from now on to the peer at the other end of `sock`."""
         child = self._data_path()
-        await child.do("attach", sock.fileno(), session=token, epoch=epoch, **self._tls)
+        await child.do("attach", sock.fileno(), stream_id=token, epoch=epoch, **self._tls)
         self._paired = True
 
     async def end_stream(self) -> None:

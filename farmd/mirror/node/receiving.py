@@ -3,13 +3,13 @@
 
 Orders:
 
-- `confine`: from now on the process can write only to the copy and its own records. It may carry a pipe, which
+- `confine`: from now on the process can write only to the copy and its own folder. It may carry a pipe, which
   replaces the log.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
   because a confined process cannot read the journal.
-- `receive`: apply the stream of changes. `hold` pauses the stream for some milliseconds. `written` answers
+- `receive`: apply the stream of changes. `pause` pauses the stream for some milliseconds. `written` answers
   where the stream has written since the last such order.
 
 Events: `progress` during a pass, `found` with its findings, `passed` at the end of a pass or resync, and `ended` at the
@@ -63,8 +63,8 @@ class Receiving:
             "pace-pass": self._pace_pass,
             "receive-resync": self._receive_resync,
             "receive": lambda order, fds: self._streaming.begin(lambda fd: self._apply(fd, order), fds[0]),
-            "hold": lambda order, _: pause_received(order["ms"]),
-            "written": lambda _, __: {"zones": written_pieces()},
+            "pause": lambda order, _: pause_received(order["ms"]),
+            "written": lambda _, __: {"pieces": written_pieces()},
         }
 
     def stop(self) -> None:
@@ -88,9 +88,9 @@ class Receiving:
         names = tuple(self._names.pop(order["token"], ()))
         options = Options(
             Path(order["root"]),
-            Path(order["record"]),
+            Path(order["memo"]),
             PassMode(order["mode"]),
-            Reads(order["passes"]),
+            Reads(order["reads"]),
             names if order["only"] else None,
             probe_bytes=order["probe"],
             excluded=tuple(order["excluded"]),
@@ -156,10 +156,10 @@ class Receiving:
                 code, text = receive(
                     Path(order["backing"]),
                     fd,
-                    session=order["session"],
+                    stream_id=order["stream_id"],
                     epoch=order["epoch"],
                     stop_fd=self._stop_read,
-                    records=order.get("records", -1),
+                    receiver_folder=order.get("receiver_folder", -1),
                     excluded=order.get("excluded", ()),
                     tls=Tls(fd, server=True, **order["tls"]) if order.get("tls") else None,
                 )
@@ -169,7 +169,7 @@ class Receiving:
 
 
 def _confine(order: Message, fds: list[int]) -> None:
-    confine(order["root"], order["records"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
+    confine(order["root"], order["receiver_folder"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
 
 
 def _keys(order: Message) -> Keys | None:

@@ -73,12 +73,12 @@ class Resync:
         self,
         config: MirrorConfig,
         keys: Keys | None,
-        records: Path,
+        receiver_folder: Path,
         root: int,
         peer: MirrorPeer,
         pace_log_resync: Callable[[int], Awaitable[None]],
     ) -> None:
-        self.config, self._keys, self._records, self.root = config, keys, records, root
+        self.config, self._keys, self._receiver_folder, self.root = config, keys, receiver_folder, root
         self._peer, self._pace_log_resync = peer, pace_log_resync
         self._answers: dict[int, asyncio.Future[Message]] = {}
         self._found: dict[int, list[Difference]] = {}
@@ -140,7 +140,7 @@ class Resync:
 
     def delete_memos(self) -> None:
         """Delete the checksum engine's memos, so that the next pass reads every file."""
-        for path in self._records.glob("checksum*"):
+        for path in self._receiver_folder.glob("checksum*"):
             path.unlink()
 
     async def run(self, primary: PrimarySide, epoch: int) -> None:
@@ -161,7 +161,7 @@ class Resync:
             log_token, token = _token(), _token()
             # Announce the stream first. That tells the target to replace its receiving process before the resync.
             self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
-            self._peer.say({KIND: "announce", "kind": "zones", "token": log_token, "shape": self.config.shape})
+            self._peer.say({KIND: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape})
             async with self._awaited(log_token):
                 link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
                 with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
@@ -239,12 +239,12 @@ class Resync:
         probe = PROBE_BYTES if mode is PassMode.DIFF else 0
         async with self._awaited(token) as answered:
             self._peer.say(
-                {KIND: "announce", "kind": "bulk", "token": token}
-                | {"mode": int(mode), "passes": int(reads), "probe": probe, "shape": self.config.shape}
+                {KIND: "announce", "kind": "checksum_pass", "token": token}
+                | {"mode": int(mode), "reads": int(reads), "probe": probe, "shape": self.config.shape}
                 | {"only": only is not None}
             )
             sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
-            options = Options(Path(through(self.root)), self._records / "checksum", mode, reads, only)
+            options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
             checksum_pass = self._checksum_pass = ChecksumPass(options)
             name = node_name(self.config.other)

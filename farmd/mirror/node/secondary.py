@@ -13,8 +13,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`)
 
-An announcement's `kind` is `stream`, `zones` for a resync from the log, or `bulk` for a pass of the checksum engine.
-The field `passes` of `bulk` holds a value of `Reads`.
+An announcement's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`.
 """
 
 from __future__ import annotations
@@ -64,7 +63,12 @@ class SecondarySide:
         snapshot: CopySnapshot,
     ) -> None:
         self._journal, self._snapshot = journal, snapshot
-        self._config, self._keys, self._records, self._root = config, files.keys, files.records, files.root
+        self._config, self._keys, self._receiver_folder, self._root = (
+            config,
+            files.keys,
+            files.receiver_folder,
+            files.root,
+        )
         self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
         self._announced: dict[int, Message] = {}
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
@@ -138,16 +142,16 @@ class SecondarySide:
 
         Raises Refused if this copy does not follow a primary, or something else changes it.
         """
-        await self._following().do("hold", ms=ms)
+        await self._following().do("pause", ms=ms)
 
     async def written(self) -> Message:
-        """The pieces that the stream has written since the last call, under the key `zones`. Raises as `pause`.
+        """The pieces that the stream has written since the last call, under the key `pieces`. Raises as `pause`.
 
         The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
         copy has changes that the pieces do not name.
         """
         turn = self._turn
-        return {"zones": (await self._following().do("written"))["zones"], "turn": turn}
+        return {"pieces": (await self._following().do("written"))["pieces"], "turn": turn}
 
     def _following(self) -> ChildProcess:
         """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
@@ -216,7 +220,9 @@ class SecondarySide:
                 keys = [self._config.keys] if self._config.keys else []
                 try:
                     with scoped(pipe_to_log()) as log:
-                        await child.do("confine", log, root=self._root, records=self._records, readable=keys)
+                        await child.do(
+                            "confine", log, root=self._root, receiver_folder=self._receiver_folder, readable=keys
+                        )
                 except FarmError:
                     await child.end()
                     raise
@@ -230,15 +236,15 @@ class SecondarySide:
 
     async def _run_pass(self, sock: socket.socket, message: Message) -> None:
         token, changes = message["token"], message["mode"] == PassMode.SYNC
-        names, records = self._names.pop(token, []), through(self._records)
-        order = {name: message[name] for name in ("mode", "passes", "probe", "only")} | self._common_arguments(token)
-        order |= {"root": through(self._root), "record": f"{records}/checksum"}
-        order["before"] = f"{records}/{self._snapshot.before.name}"
+        names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
+        order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
+        order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum"}
+        order["before"] = f"{receiver_folder}/{self._snapshot.before.name}"
         # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
         if order["from_disk"]:
-            order["passes"] = Reads.CONTENTS
+            order["reads"] = Reads.CONTENTS
 
         async def begin() -> None:
             child = await self._receiver(changes=changes)
@@ -308,8 +314,8 @@ class SecondarySide:
             await self._end_replaced()
             child = self._with_stream = await self._receiver(changes=True)
             self._snapshot.begin_change()
-            order: dict[str, Any] = {"backing": through(self._root), "session": message["token"]}
-            order |= {"epoch": message["epoch"], "records": self._records}
+            order: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
+            order |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
             order["excluded"] = self._config.exclude
             if self._keys:
                 order["tls"] = self._keys.for_data_path(self._config.other)

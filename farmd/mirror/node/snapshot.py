@@ -36,7 +36,7 @@ from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath.beneath import UnlessGone, open_regular, sync_file_system
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
-from farmd.mirror.node.disk import RECORDS
+from farmd.mirror.node.disk import RECEIVER_FOLDER
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
@@ -55,7 +55,7 @@ class CopySnapshot:
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder, self._config = folder, config
         self._path = folder / "whole"
-        self.before = folder / RECORDS / "before"
+        self.before = folder / RECEIVER_FOLDER / "before"
         """This file holds the record that the copy had before the resync. It is emptied before anything changes."""
         self._fingerprint = folder / "whole.sum"
         self._work: asyncio.Task[None] | None = None

@@ -48,7 +48,7 @@ _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
-_ROOM = (
+_START_SANDBOX = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
     *(sys.executable, "-P", "-m", "farmd.mirror.node.sandbox"),
@@ -91,13 +91,13 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
         places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
         sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places)
         request = request_line("run", 1, {"sandbox": asdict(sandbox)})
-        ended = subprocess.run(_ROOM, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
+        ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
     told = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
     if isinstance(told, FarmError):
         raise told
     said = words[-1].strip()[:_MOST_WORDS]
-    return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "held_ms": paused_ms}
+    return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "paused_ms": paused_ms}
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
@@ -122,8 +122,8 @@ class _WrittenPieces:
             if self._turn not in (None, told["turn"]):
                 raise Refused("this copy", "a resync has changed it while it was cloned", "Try again")
             self._turn = told["turn"]
-            self._clone.written.update(told["zones"])
-            if len(told["zones"]) < MOST_PIECES:
+            self._clone.written.update(told["pieces"])
+            if len(told["pieces"]) < MOST_PIECES:
                 return
 
 
@@ -144,11 +144,11 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
                 break
         for _ in range(_PAUSES):
             began_s = time.monotonic()
-            await line.ask("hold", ms=int(_PAUSE_S * 1000))
+            await line.ask("pause", ms=int(_PAUSE_S * 1000))
             await pieces.fetch()
             await _round(clones, _URGENT)
             took_s = time.monotonic() - began_s
-            await line.ask("hold", ms=0)
+            await line.ask("pause", ms=0)
             if took_s < _PAUSE_S:
                 return round(took_s * 1000)
     finally:

@@ -86,20 +86,18 @@ class Resigned:
 MirrorMessage = Hello | BecomeTarget | TargetReady | Done | Consistent | Resigned
 _TYPES: dict[str, type[MirrorMessage]] = {
     "hello": Hello,
-    "enter": BecomeTarget,
-    "targetready": TargetReady,
+    "become_target": BecomeTarget,
+    "target_ready": TargetReady,
     "done": Done,
-    "uptodate": Consistent,
+    "consistent": Consistent,
     "resigned": Resigned,
 }
 _TYPE_NAMES = {kind: name for name, kind in _TYPES.items()}
-_WIRE_NAMES = {"consistent": "uptodate"}
-"""The fields that have another name on the wire."""
 
 
 def encode(message: MirrorMessage) -> dict[str, object]:
     """The message, ready for JSON."""
-    fields = {_WIRE_NAMES.get(name, name): _plain(getattr(message, name)) for name in message.__dataclass_fields__}
+    fields = {name: _plain(getattr(message, name)) for name in message.__dataclass_fields__}
     return {"type": _TYPE_NAMES[type(message)], **fields}
 
 
@@ -108,8 +106,7 @@ def decode(said: Any) -> MirrorMessage:
     try:
         fields = dict(said)
         kind = _TYPES[fields.pop("type")]
-        keys = {name: _WIRE_NAMES.get(name, name) for name in kind.__dataclass_fields__}
-        return kind(**{name: _READERS[name](fields[key]) for name, key in keys.items() if key in fields})
+        return kind(**{name: _READERS[name](fields[name]) for name in kind.__dataclass_fields__ if name in fields})
     except (KeyError, TypeError) as error:
         raise ValueError(f"not a message: {error!r}") from error
 

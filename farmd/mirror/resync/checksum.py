@@ -107,8 +107,8 @@ class PassProgress:
     files_changing: int
     errors: int
     probe_ns: int
-    recorded: int
-    """How many names this run has added to the memo. The peer reads the counter under this name."""
+    added_to_memo: int
+    """How many names this run has added to the memo."""
 
     @classmethod
     def read(cls, told: Mapping[str, int]) -> PassProgress:

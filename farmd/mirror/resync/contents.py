@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from farmd.base import handles
 from farmd.mirror.activitylog import ranges as ranges_of
+from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.ranges import Range
-from farmd.mirror.activitylog.zones import BLOCK_BYTES
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.native import digest_blocks
 from farmd.mirror.resync import attributes

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind
 from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.activitylog.ranges import Range
-from farmd.mirror.activitylog.zones import BLOCK_BYTES, BLOCKS_PER_ZONE, ZONE_BYTES, Bitmap, ZoneKind
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Meta, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
@@ -25,7 +25,7 @@ from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 
 _QUICK_S = 0.25
 """If a round takes less than this many seconds, the last one follows."""
-_FEW_BYTES, _FEW_ZONES = 32 << 20, 1024
+_FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
 """If no more than this differs, the resync freezes changes at once and makes its last round."""
 _SYNC_BYTES = 512 << 20
 """After a round that sent more than this, both disks are synced, so that another resync need not send it again."""
@@ -33,12 +33,12 @@ _SYNC_BYTES = 512 << 20
 
 @dataclass(slots=True)
 class LogResyncResult:
-    """What a resync did. `held_s`: the longest time for which changes were frozen."""
+    """What a resync did. `frozen_s`: the longest time for which changes were frozen."""
 
     rounds: int = 0
     files: int = 0
     bytes_moved: int = 0
-    held_s: float = 0.0
+    frozen_s: float = 0.0
     seconds: float = 0.0
 
 
@@ -115,7 +115,7 @@ class LogResync:
 
     def has_little(self) -> bool:
         """See `ResyncProgress`."""
-        return self._work.empty and self._keeper.has_little(_FEW_ZONES, _FEW_BYTES // BLOCK_BYTES)
+        return self._work.empty and self._keeper.has_little(_FEW_EXTENTS, _FEW_BYTES // BLOCK_BYTES)
 
     def was_quick(self) -> bool:
         """See `ResyncProgress`."""
@@ -184,7 +184,7 @@ class LogResync:
         if self._frozen_at is not None:
             self._keeper.fs.thaw()
             self._link.limit(None)
-            self.result.held_s = round(max(self.result.held_s, time.monotonic() - self._frozen_at), 4)
+            self.result.frozen_s = round(max(self.result.frozen_s, time.monotonic() - self._frozen_at), 4)
             self._frozen_at = None
 
     def _paced(self, size: int) -> None:
@@ -213,20 +213,23 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
     files: dict[bytes, list[Range]] = {}
     try:
         paths, folders = places.paths_and_folders(bitmap.marks)
-        for zone, mark in sorted(bitmap.marks.items()):
-            if zone.kind not in (ZoneKind.NAME, ZoneKind.NAMES) and (found := places.inode(zone.handle)) is not None:
+        for extent, mark in sorted(bitmap.marks.items()):
+            if (
+                extent.kind not in (ExtentKind.NAME, ExtentKind.NAMES)
+                and (found := places.inode(extent.handle)) is not None
+            ):
                 os.close(found.fd)
-                if zone.kind is ZoneKind.WHOLE:
+                if extent.kind is ExtentKind.WHOLE:
                     paths.add(found.path)
                 elif not stat.S_ISREG(found.st.st_mode):
                     # For a directory, ask for the directory without its subtrees. Ask for all of a symlink or device.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])
-                    if zone.kind is ZoneKind.DATA:
-                        mask = zone.full if mark.compare else mark.mask
+                    if extent.kind is ExtentKind.DATA:
+                        mask = extent.full if mark.compare else mark.mask
                         first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
-                        start = zone.number * BLOCKS_PER_ZONE + first
+                        start = extent.number * BLOCKS_PER_EXTENT + first
                         ranges.append((start * BLOCK_BYTES, (last - first) * BLOCK_BYTES))
     except (Unfindable, OSError) as error:
         if isinstance(error, OSError) and error.errno != errno.ENAMETOOLONG:
@@ -244,6 +247,6 @@ def _paths(hexes: list[str]) -> set[bytes]:
 
 
 def _range(offset: int, length: int) -> Range:
-    if not (0 <= offset < 1 << 62 and 0 <= length <= ZONE_BYTES):
-        raise ValueError("a range that no zone has")
+    if not (0 <= offset < 1 << 62 and 0 <= length <= EXTENT_BYTES):
+        raise ValueError("a range that no extent has")
     return int(offset), int(length)

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from farmd.base import handles
 from farmd.base.durable import write_all
 from farmd.base.errors import PeerError
+from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inodepaths import join
-from farmd.mirror.activitylog.zones import BLOCK_BYTES
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import digest_blocks, excludes, punch

@@ -19,9 +19,9 @@ from dataclasses import dataclass, field
 from farmd.base import handles
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.activitylog import Batch
+from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inodepaths import Found, InodePaths, Unfindable, join
 from farmd.mirror.activitylog.ranges import Range
-from farmd.mirror.activitylog.zones import Zone, ZoneKind
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import excludes
@@ -30,7 +30,7 @@ from farmd.mirror.resync.contents import FileSender
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Op, path_from
 
 SMALL_BYTES = 1 << 20
-"""A directory's zone covers files up to this size. The same number as in cext/mirror/dirty.c."""
+"""A directory's extent covers files up to this size. The same number as in cext/mirror/dirty.c."""
 
 
 @dataclass(slots=True)
@@ -132,7 +132,7 @@ class RoundSender:
 
     def _send_names(self, work: RoundWork) -> None:
         try:
-            self._changed, folders = self._paths.paths_and_folders(self._zones())
+            self._changed, folders = self._paths.paths_and_folders(self._extents())
         except Unfindable as error:
             raise LogWrong("the activity log", str(error), "Everything is compared") from error
         for path in sorted(self._changed | work.paths):
@@ -140,7 +140,7 @@ class RoundSender:
         for path in sorted(folders | work.folders):
             self._send_suspect_folder(path)
 
-    def _zones(self) -> Iterable[Zone]:
+    def _extents(self) -> Iterable[Extent]:
         return self._batch.fine.keys() | self._batch.suspect.keys()
 
     def _send_path(self, path: bytes) -> None:
@@ -179,7 +179,7 @@ class RoundSender:
             self._send_path(join(path, name))
 
     def _send_suspect_folder(self, path: bytes) -> None:
-        """Send the names in a directory and its small files. Directories and large files in it have their own zones."""
+        """Send the names in a directory and its small files. Its directories and large files are other extents."""
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
         if names is None:
             return
@@ -268,10 +268,10 @@ class RoundSender:
         for path, ranges in sorted(work.files.items()):
             if path not in self._done and not excludes(self._excluded, path):
                 self._files.send_differing(path, ranges)
-        by_file: dict[bytes, list[Zone]] = {}
-        for zone in self._zones():
-            if zone.kind in (ZoneKind.INODE, ZoneKind.WHOLE, ZoneKind.DATA):
-                by_file.setdefault(zone.handle, []).append(zone)
+        by_file: dict[bytes, list[Extent]] = {}
+        for extent in self._extents():
+            if extent.kind in (ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.DATA):
+                by_file.setdefault(extent.handle, []).append(extent)
         for handle in sorted(by_file.keys() - self._linked.keys()):
             try:
                 found = self._paths.inode(handle)
@@ -282,17 +282,19 @@ class RoundSender:
                 with handles.scoped(found.fd):
                     self._send_file(found, by_file[handle])
 
-    def _send_file(self, found: Found, zones: list[Zone]) -> None:
+    def _send_file(self, found: Found, extents: list[Extent]) -> None:
         if found.path in self._done or excludes(self._excluded, found.path):
             return
         if stat.S_ISDIR(found.st.st_mode):
             self._folders.add(found.path)
         elif not stat.S_ISREG(found.st.st_mode):
             self._send_special(found.path, found.fd, found.st)
-        elif any(zone.kind is ZoneKind.WHOLE for zone in zones):
+        elif any(extent.kind is ExtentKind.WHOLE for extent in extents):
             self._files.send_differing(found.path, [(0, found.st.st_size)])
         else:
-            suspect = ranges_of.of_masks(self._batch.suspect, zones, found.st.st_size)
-            self._files.send_ranges(found.path, found.fd, ranges_of.of_masks(self._batch.fine, zones, found.st.st_size))
+            suspect = ranges_of.of_masks(self._batch.suspect, extents, found.st.st_size)
+            self._files.send_ranges(
+                found.path, found.fd, ranges_of.of_masks(self._batch.fine, extents, found.st.st_size)
+            )
             if suspect:
                 self._files.send_differing(found.path, suspect, whole=False)

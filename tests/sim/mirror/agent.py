@@ -7,7 +7,7 @@ It is stricter with the core than the real agent: it may hand over an event whil
 from __future__ import annotations
 
 from farmd.mirror.activitylog.activitylog import Bounds
-from farmd.mirror.activitylog.zones import Bitmap
+from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.commands import (
     Checkpoint,
@@ -40,7 +40,7 @@ from tests.sim.mirror.jobs import checkpoint, resync, verify
 from tests.sim.mirror.ledger import Violation
 from tests.sim.mirror.world import FlushEnd, Host, LossHandled, SendBitmap, Step
 
-BOUNDS = (Bounds(zones=5, hot=3), Bounds(zones=64, hot=3))
+BOUNDS = (Bounds(extents=5, hot=3), Bounds(extents=64, hot=3))
 
 
 def think(host: Host) -> bool:

@@ -125,7 +125,7 @@ def cut_resync(history: History) -> Script:
     first, second = _pair(history)
     yield from _leave_behind(history, first, second)
     world.busy = False
-    yield lambda: world.is_under_way("zone", second)
+    yield lambda: world.is_under_way("extent", second)
     world.break_off(second.me, keep=0.0)
     yield _later(history, 0.05)
 
@@ -136,7 +136,7 @@ def late_room(history: History) -> Script:
     first, second = _pair(history)
     world.lazy = True
     yield from _leave_behind(history, first, second)
-    yield lambda: world.is_under_way("zone", second)
+    yield lambda: world.is_under_way("extent", second)
     if first.data_path is not None:
         first.data_path.jobs.append(make_room(first.data_path))
     yield lambda: history.roles() is not None

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from farmd.mirror.activitylog.activitylog import ActivityLog, Bounds
-from farmd.mirror.activitylog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.extents import Bitmap, Extent
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.events import ServingEnded
@@ -210,14 +210,14 @@ class SimDataPath:
         log = self.log
         assert log is not None
         for cell in op.cells:
-            zone, bit = cell
-            whole = coarse(zone)
+            extent, bit = cell
+            whole = coarse(extent)
             if (whole, 0) not in self._reported:
                 self._reported.add((whole, 0))
                 self._asked = self.tell(lambda whole=whole: log.coarse(whole))  # type: ignore[misc]
             if self.state is not MountState.PAIRED and cell not in self._reported:
                 self._reported.add(cell)
-                self.tell(lambda zone=zone, bit=bit: log.fine(zone, bit))  # type: ignore[misc]
+                self.tell(lambda extent=extent, bit=bit: log.fine(extent, bit))  # type: ignore[misc]
         op.announced = self._asked
 
     def _send_op(self, op: Op, kind: str) -> None:
@@ -271,7 +271,7 @@ class SimDataPath:
         return number
 
     def between_changes(self) -> Job:
-        """Wait until no change is under way. From then on all zones are reported anew."""
+        """Wait until no change is under way. From then on all extents are reported anew."""
         self._locks += 1
         try:
             while any(op.announced is not None for op in self.ops):
@@ -384,17 +384,17 @@ class SimDataPath:
             differ = {cell: 1 for cell, version in frame.cells.items() if self.disk.content[cell] != version}
             self._transmit(Frame("compared", frame.seq, differ))
             return
-        if frame.kind in {"zone", "write", "repair"}:
+        if frame.kind in {"extent", "write", "repair"}:
             self.host.note_change()
-            self.host.half_synced |= frame.kind == "zone"
+            self.host.half_synced |= frame.kind == "extent"
             for cell, version in frame.cells.items():
                 self.disk.write(cell, version)
         if frame.kind in {"sync", "repair"}:
             self.disk.sync(frame.cells)
         elif frame.kind == "flush":
             self.disk.sync()
-        self._transmit(Frame("applied" if frame.kind in {"zone", "write"} else "durable", frame.seq))
+        self._transmit(Frame("applied" if frame.kind in {"extent", "write"} else "durable", frame.seq))
 
-    def contents(self, zones: set[Zone] | None = None) -> dict[Cell, int]:
-        """What the disk shows in these zones, or everywhere."""
-        return {cell: self.disk.content[cell] for cell in CELLS if zones is None or cell[0] in zones}
+    def contents(self, extents: set[Extent] | None = None) -> dict[Cell, int]:
+        """What the disk shows in these extents, or everywhere."""
+        return {cell: self.disk.content[cell] for cell in CELLS if extents is None or cell[0] in extents}

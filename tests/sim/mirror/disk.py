@@ -7,26 +7,26 @@ import random
 from collections.abc import Iterable, Sequence
 
 from farmd.mirror.activitylog import journal
-from farmd.mirror.activitylog.zones import Bitmap, Line, Zone, ZoneKind, zone_of_name
+from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Line, extent_of_name
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, decode_slots, encode_slot
 
-Cell = tuple[Zone, int]
-"""One block: its zone, and its bit in that zone."""
+Cell = tuple[Extent, int]
+"""One block: its extent, and its bit in that extent."""
 DIRECTORY, SMALL, FILES = b"d0", b"e0", (b"f0", b"f1")
 CELLS: tuple[Cell, ...] = (
-    (zone_of_name(DIRECTORY, b"name"), 1),
-    (Zone(ZoneKind.DATA, SMALL), 1),
-    *((Zone(ZoneKind.DATA, handle, number), bit) for handle in FILES for number in (0, 1) for bit in (1, 2)),
+    (extent_of_name(DIRECTORY, b"name"), 1),
+    (Extent(ExtentKind.DATA, SMALL), 1),
+    *((Extent(ExtentKind.DATA, handle, number), bit) for handle in FILES for number in (0, 1) for bit in (1, 2)),
 )
-"""A name and a small file in one directory, and two large files of two zones with two blocks in use each."""
-HANDLES = tuple(dict.fromkeys(zone.handle for zone, _ in CELLS))
+"""A name and a small file in one directory, and two large files of two extents with two blocks in use each."""
+HANDLES = tuple(dict.fromkeys(extent.handle for extent, _ in CELLS))
 MIRROR = bytes(range(16))
 HALF_BLOCKS = 24
 
 
-def coarse(zone: Zone) -> Zone:
-    """The zone that the data path reports before a change here: a directory's covers its names and small files."""
-    return zone if zone.handle in FILES else Zone(ZoneKind.NAMES, DIRECTORY)
+def coarse(extent: Extent) -> Extent:
+    """The extent that the data path reports before a change here: a directory's covers its names and small files."""
+    return extent if extent.handle in FILES else Extent(ExtentKind.NAMES, DIRECTORY)
 
 
 class Disk:

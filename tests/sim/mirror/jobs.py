@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
-from farmd.mirror.activitylog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.extents import Bitmap, Extent
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.events import CheckpointEnded, Ordered, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.orders import ResyncOrder
@@ -68,7 +68,7 @@ class _LogResync:
         self._random = data_path.host.world.random
         self._rounds: int | None = None
         """How many are left before the last one."""
-        self._zones: set[Zone] = set()
+        self._extents: set[Extent] = set()
         """What the next round must send."""
 
     def has_overflowed(self) -> bool:
@@ -97,15 +97,15 @@ class _LogResync:
             case ResyncStep.RECEIVE_BITMAP:
                 if data_path.target_bitmap is None or data_path.target_bitmap.everything:
                     raise LogWrong("the target's log", "it says that anything may differ", "")
-                self._zones = _named_by(data_path.target_bitmap)
+                self._extents = _named_by(data_path.target_bitmap)
             case ResyncStep.TAKE:
-                self._zones |= _zones_of((yield from _taken(data_path, session)))
+                self._extents |= _extents_of((yield from _taken(data_path, session)))
             case ResyncStep.SEND:
-                for zone in sorted(self._zones):
+                for extent in sorted(self._extents):
                     _log(data_path, session)
-                    data_path.send("zone", data_path.contents({zone}))
+                    data_path.send("extent", data_path.contents({extent}))
                     yield
-                self._zones = set()
+                self._extents = set()
             case ResyncStep.AWAIT_APPLIED:
                 yield from _applied(data_path, session)
             case ResyncStep.SYNC_DISKS:
@@ -146,25 +146,25 @@ def _taken(data_path: SimDataPath, session: int) -> Generator[None, None, Batch]
     return found[0]
 
 
-def _zones_of(batch: Batch) -> set[Zone]:
-    """What a directory's zone covers is compared file by file."""
-    return {zone for zone, _ in CELLS if {zone, coarse(zone)} & (batch.fine.keys() | batch.suspect.keys())}
+def _extents_of(batch: Batch) -> set[Extent]:
+    """What a directory's extent covers is compared file by file."""
+    return {extent for extent, _ in CELLS if {extent, coarse(extent)} & (batch.fine.keys() | batch.suspect.keys())}
 
 
-def _named_by(bitmap: Bitmap) -> set[Zone]:
+def _named_by(bitmap: Bitmap) -> set[Extent]:
     """What a target's journal names: it may differ there, too."""
-    return {zone for zone, _ in CELLS if {zone, coarse(zone)} & bitmap.marks.keys()}
+    return {extent for extent, _ in CELLS if {extent, coarse(extent)} & bitmap.marks.keys()}
 
 
 def _by_comparing(data_path: SimDataPath, session: int) -> Job:
     for handle in HANDLES:
         _log(data_path, session)
-        data_path.send("zone", data_path.contents({zone for zone, _ in CELLS if zone.handle == handle}))
+        data_path.send("extent", data_path.contents({extent for extent, _ in CELLS if extent.handle == handle}))
         yield
     yield from _freeze(data_path)
     yield from data_path.between_changes()
     _log(data_path, session)
-    data_path.send("zone", data_path.contents())
+    data_path.send("extent", data_path.contents())
     yield from _applied(data_path, session)
     data_path.attach()
 
@@ -220,9 +220,9 @@ def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
 
 
 def make_room(data_path: SimDataPath) -> Job:
-    """Keep the number of hot zones low, as the thread of `LogKeeper` does."""
+    """Keep the number of hot extents low, as the thread of `LogKeeper` does."""
     log, done = data_path.log, list[bool]()
-    if log is None or (log.quiet and not log.hot_zones):
+    if log is None or (log.quiet and not log.hot_extents):
         return
     if data_path.state is MountState.PAIRED and data_path.session is not None:
         yield from checkpoint(data_path, data_path.session, ordered=False)

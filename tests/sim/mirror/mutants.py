@@ -10,7 +10,7 @@ from typing import Any
 
 from farmd.base.errors import Refused
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
-from farmd.mirror.activitylog.zones import Bitmap, Zone
+from farmd.mirror.activitylog.extents import Bitmap, Extent
 from farmd.mirror.protocol import claims, execution, source, target
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
@@ -46,11 +46,11 @@ class Mutant(StrEnum):
     READING_BELIEVED = "a late reading of the register denies a claim under way (rule 8)"
     HANDOVER_FORGOTTEN = "a node that hands over may be promoted before the peer has answered"
     # In the shipped activity log.
-    MARK_AFTER_WRITE = "a zone changes before its mark is durable"
-    MASK_BELIEVED = "after a crash only the blocks are compared that a hot zone's mark names"
+    MARK_AFTER_WRITE = "an extent changes before its mark is durable"
+    MASK_BELIEVED = "after a crash only the blocks are compared that a hot extent's mark names"
     EVICTED_EARLY = "a checkpoint also removes from the log what changed after it began"
-    COOLED_PAIRED = "a hot zone leaves the journal while only page caches have it"
-    LOSS_FORGIVEN = "hot zones are not compared after the peer was lost"
+    COOLED_PAIRED = "a hot extent leaves the journal while only page caches have it"
+    LOSS_FORGIVEN = "hot extents are not compared after the peer was lost"
     SENT_TOO_MUCH = "a durable round also removes from the log what changed during it"
     FAILURE_FORGOTTEN = "what a broken resync took is not sent again"
     NO_INHERITANCE = "a new primary does not log what it had received and not flushed (rule 4)"
@@ -82,14 +82,14 @@ _coarse, _recover, _settled, _cool = (
 )
 
 
-def _in_memory_only(self: ActivityLog, zone: Zone, where: tuple[bytes, bytes] | None = None) -> None:
+def _in_memory_only(self: ActivityLog, extent: Extent, where: tuple[bytes, bytes] | None = None) -> None:
     lines = len(self._lines)
-    _coarse(self, zone, where)
+    _coarse(self, extent, where)
     del self._lines[lines:]
 
 
 def _masks_only(self: ActivityLog, bitmap: Bitmap) -> None:
-    marks = {zone: mark._replace(compare=False) for zone, mark in bitmap.marks.items() if mark.mask}
+    marks = {extent: mark._replace(compare=False) for extent, mark in bitmap.marks.items() if mark.mask}
     _recover(self, Bitmap(marks, bitmap.everything, bitmap.last_seen))
 
 
@@ -110,8 +110,8 @@ def _forgive(self: ActivityLog) -> None:
 
 def _drop_all_sent(self: ActivityLog) -> None:
     done, self._sending = self._sending, Batch()
-    for zone in (done.fine.keys() | done.suspect.keys()) & self._last_event.keys():
-        self._drop(zone)
+    for extent in (done.fine.keys() | done.suspect.keys()) & self._last_event.keys():
+        self._drop(extent)
 
 
 def _forget_taken(self: ActivityLog) -> None:

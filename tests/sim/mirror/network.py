@@ -13,7 +13,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from farmd.mirror.activitylog.zones import Line
+from farmd.mirror.activitylog.extents import Line
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.model.nodes import NodeId
 from tests.sim.mirror.disk import Cell

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 
-from farmd.mirror.activitylog.zones import ZoneKind
+from farmd.mirror.activitylog.extents import ExtentKind
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
@@ -152,7 +152,7 @@ class History:
         file = tuple(each for each in CELLS if each[0].handle == cell[0].handle)
         if sync:
             return Op(file, True)
-        if cell[0].kind is ZoneKind.DATA and rng.random() < 0.3:
+        if cell[0].kind is ExtentKind.DATA and rng.random() < 0.3:
             at = file.index(cell)
             return Op(file[at : at + 2], False)
         return Op((cell,), False)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from bench.mirror_model import caught
-from farmd.mirror.activitylog.activitylog import ZONE_TRANSITIONS
+from farmd.mirror.activitylog.activitylog import EXTENT_TRANSITIONS
 from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
@@ -16,10 +16,10 @@ from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS,
 from farmd.model.transitions import BEGIN
 from tests.sim.arrows import differences, gone
 from tests.sim.mirror.datapath import SimDataPath
+from tests.sim.mirror.extentways import extents_gone
 from tests.sim.mirror.mutants import Mutant, mutated
 from tests.sim.mirror.storm import History, play
 from tests.sim.mirror.world import Host
-from tests.sim.mirror.zoneways import zones_gone
 
 BATCH = 50
 
@@ -40,7 +40,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
         gone(MirrorState, "phase") as phases,
         gone(MirrorState, "peer_sync") as syncs,
         gone(SimDataPath, "state") as states,
-        zones_gone() as zones,
+        extents_gone() as extents,
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
         outcomes += [play(seed) for seed in (39, 83)]  # A primary steps down, and others stop.
@@ -51,7 +51,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
     assert differences(ROLE_TRANSITIONS, phases) == []
     assert differences(PEER_SYNC_TRANSITIONS, syncs) == []
     assert differences(MOUNT_TRANSITIONS, mounts) == []
-    assert differences(ZONE_TRANSITIONS, zones) == []
+    assert differences(EXTENT_TRANSITIONS, extents) == []
     assert [(each.seed, each.violation or each.stuck) for each in outcomes if each.violation or each.stuck] == []
     assert sum(each.counts["verified"] for each in outcomes) > 5
     assert sum(each.counts["late"] for each in outcomes) > 10

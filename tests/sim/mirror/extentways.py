@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Notes the ways that zones go in the shipped activity log, which keeps sets of zones and no state for each."""
+"""Notes the ways that extents go in the shipped activity log, which keeps sets of extents and no state for each."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from farmd.mirror.activitylog.activitylog import ActivityLog, ZoneState
-from farmd.mirror.activitylog.zones import Zone
+from farmd.mirror.activitylog.activitylog import ActivityLog, ExtentState
+from farmd.mirror.activitylog.extents import Extent
 from tests.sim.arrows import Arrows
 from tests.sim.patching import patched
 
 _CHANGES = ("coarse", "fine", "mark_everything", "peer_lost", "checkpointed", "take", "sent", "give_back", "cool")
 
 
-def _states(log: ActivityLog) -> tuple[dict[Zone, ZoneState], ZoneState]:
-    """The state of each zone that the log names, and the state of all others."""
+def _states(log: ActivityLog) -> tuple[dict[Extent, ExtentState], ExtentState]:
+    """The state of each extent that the log names, and the state of all others."""
     if log.everything:
-        return {}, ZoneState.UNKNOWN
-    states = dict.fromkeys((*log._sending.fine, *log._sending.suspect), ZoneState.TAKEN)
-    states |= dict.fromkeys((*log._fine, *log._suspect), ZoneState.DIRTY)
-    return states | dict.fromkeys(log._hot, ZoneState.HOT), ZoneState.CLEAN
+        return {}, ExtentState.UNKNOWN
+    states = dict.fromkeys((*log._sending.fine, *log._sending.suspect), ExtentState.TAKEN)
+    states |= dict.fromkeys((*log._fine, *log._suspect), ExtentState.DIRTY)
+    return states | dict.fromkeys(log._hot, ExtentState.HOT), ExtentState.CLEAN
 
 
 @contextmanager
-def zones_gone() -> Iterator[Arrows]:
-    """All changes of a zone's state in this context."""
+def extents_gone() -> Iterator[Arrows]:
+    """All changes of an extent's state in this context."""
     seen: Arrows = set()
 
     def watched(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -34,7 +34,7 @@ def zones_gone() -> Iterator[Arrows]:
             before, others_before = _states(log)
             result = method(log, *arguments)
             after, others_after = _states(log)
-            ways = {(before.get(zone, others_before), after.get(zone, others_after)) for zone in before | after}
+            ways = {(before.get(extent, others_before), after.get(extent, others_after)) for extent in before | after}
             seen.update(way for way in {*ways, (others_before, others_after)} if way[0] is not way[1])
             return result
 

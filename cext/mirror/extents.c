@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// Remembers which zones of a file were reported already. A hash table holds words of 64 zones, so a zone far from the
-// start of a file costs no more memory than the first zone.
+// Remembers which extents of a file were reported already. A hash table holds words of 64 extents, so an extent far
+// from the start of a file costs no more memory than the first extent.
 #include <stdlib.h>
 #include <string.h>
-#include "zones.h"
+#include "extents.h"
 
-static struct zone_word *find(const struct zone_set *set, uint64_t number)
+static struct extent_word *find(const struct extent_set *set, uint64_t number)
 {
 	uint32_t at = (uint32_t)(number * 0x9e3779b97f4a7c15u >> 32);
 
@@ -15,9 +15,9 @@ static struct zone_word *find(const struct zone_set *set, uint64_t number)
 }
 
 // Keeps half of the table free. False: no memory.
-static bool make_room(struct zone_set *set)
+static bool make_room(struct extent_set *set)
 {
-	struct zone_set wider = {.room = set->room ? 2 * set->room : 2, .used = set->used};
+	struct extent_set wider = {.room = set->room ? 2 * set->room : 2, .used = set->used};
 
 	if (2 * (set->used + 1) <= set->room)
 		return true;
@@ -32,32 +32,32 @@ static bool make_room(struct zone_set *set)
 	return true;
 }
 
-bool zones_mark(struct zone_set *set, uint64_t first, uint64_t last)
+bool extents_mark(struct extent_set *set, uint64_t first, uint64_t last)
 {
 	bool fresh = false;
 
-	for (uint64_t zone = first; zone <= last; zone++) {
-		struct zone_word *word;
+	for (uint64_t extent = first; extent <= last; extent++) {
+		struct extent_word *word;
 
 		if (!make_room(set))
 			return true;
-		word = find(set, zone / 64);
+		word = find(set, extent / 64);
 		set->used += !word->bits;
-		word->number = zone / 64;
-		fresh |= !(word->bits >> (zone % 64) & 1);
-		word->bits |= 1ull << (zone % 64);
+		word->number = extent / 64;
+		fresh |= !(word->bits >> (extent % 64) & 1);
+		word->bits |= 1ull << (extent % 64);
 	}
 	return fresh;
 }
 
-void zones_clear(struct zone_set *set)
+void extents_clear(struct extent_set *set)
 {
 	if (set->used)
 		memset(set->words, 0, set->room * sizeof(*set->words));
 	set->used = 0;
 }
 
-void zones_free(struct zone_set *set)
+void extents_free(struct extent_set *set)
 {
 	free(set->words);
 }

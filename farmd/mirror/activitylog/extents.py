@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Zones: the parts of a directory tree in which the two copies of a mirror may differ.
+"""Extents: the parts of a directory tree in which the two copies of a mirror may differ.
 
-A zone names its file or directory by file handle, so it stays valid after a rename. A `DATA` zone is 16 MiB of a file:
-256 blocks of 64 KiB, one bit each. Every other zone has one bit. The *bitmap* has the bits of all zones. If there are
-too many, it says "everything" instead: a resync then compares more than it must, but misses nothing.
+An extent names its file or directory by file handle, so it stays valid after a rename. A `DATA` extent is 16 MiB of a
+file: 256 blocks of 64 KiB, one bit each. Every other extent has one bit. The *bitmap* has the bits of all extents. If
+there are too many, it says "everything" instead: a resync then compares more than it must, but misses nothing.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from enum import IntEnum
 from typing import NamedTuple
 
 BLOCK_BYTES = 65_536
-BLOCKS_PER_ZONE = 256
-ZONE_BYTES = BLOCK_BYTES * BLOCKS_PER_ZONE
+BLOCKS_PER_EXTENT = 256
+EXTENT_BYTES = BLOCK_BYTES * BLOCKS_PER_EXTENT
 MAX_HANDLE_BYTES = 132
 """4 bytes of type, then at most MAX_HANDLE_SZ (128) bytes; see open_by_handle_at(2)."""
-MAX_ZONE_HANDLE_BYTES = 1 + MAX_HANDLE_BYTES + 255
+MAX_EXTENT_HANDLE_BYTES = 1 + MAX_HANDLE_BYTES + 255
 
 
-class ZoneKind(IntEnum):
-    """What a zone covers. The journal stores these numbers."""
+class ExtentKind(IntEnum):
+    """What an extent covers. The journal stores these numbers."""
 
     NAMES = 1
     """The names in a directory, and its files up to 1 MiB."""
@@ -33,20 +33,20 @@ class ZoneKind(IntEnum):
     DATA = 4
     """16 MiB of a file's contents, one bit for each block."""
     NAME = 5
-    """One name in a directory, and everything below it. The function `zone_of_name` makes the zone's handle."""
+    """One name in a directory, and everything below it. The function `extent_of_name` makes the extent's handle."""
 
 
-class Zone(NamedTuple):
-    """One zone. `number` counts the DATA zones of a file from 0; it is 0 for all other kinds."""
+class Extent(NamedTuple):
+    """One extent. `number` counts the DATA extents of a file from 0; it is 0 for all other kinds."""
 
-    kind: ZoneKind
+    kind: ExtentKind
     handle: bytes
     number: int = 0
 
     @property
     def full(self) -> int:
         """The mask with the bits of all blocks set."""
-        return (1 << BLOCKS_PER_ZONE) - 1 if self.kind is ZoneKind.DATA else 1
+        return (1 << BLOCKS_PER_EXTENT) - 1 if self.kind is ExtentKind.DATA else 1
 
     @property
     def named(self) -> tuple[bytes, bytes]:
@@ -60,18 +60,18 @@ Place = tuple[bytes, bytes]
 
 
 class Mark(NamedTuple):
-    """A line of the journal: the copies may differ in the blocks `mask` of `zone`. It replaces the zone's earlier mark.
+    """A line of the journal: the copies may differ in the blocks `mask` of `extent`.
 
-    `compare`: which blocks differ is not known. A resync compares all blocks, and sends those that differ.
+    It replaces the extent's earlier mark. `compare`: which blocks differ is not known, so a resync compares them all.
     """
 
-    zone: Zone
+    extent: Extent
     mask: int
     compare: bool
 
 
 class EverythingMark(NamedTuple):
-    """A line of the journal. `on`: everything may differ. Not `on`: from here on only the marked zones may differ."""
+    """A line of the journal. `on`: everything may differ. Not `on`: from here on only the marked extents may differ."""
 
     on: bool
 
@@ -87,21 +87,21 @@ class LastSeen(NamedTuple):
 Line = Mark | EverythingMark | LastSeen
 
 
-def zone_of_name(parent: bytes, name: bytes) -> Zone:
-    """The NAME zone of `name` in the directory `parent`."""
-    return Zone(ZoneKind.NAME, bytes((len(parent),)) + parent + name)
+def extent_of_name(parent: bytes, name: bytes) -> Extent:
+    """The NAME extent of `name` in the directory `parent`."""
+    return Extent(ExtentKind.NAME, bytes((len(parent),)) + parent + name)
 
 
-def touched(handle: bytes, offset: int, length: int) -> dict[Zone, int]:
-    """The DATA zones, and the blocks in each, that a write of `length` bytes at `offset` touches."""
-    found: dict[Zone, int] = {}
+def touched(handle: bytes, offset: int, length: int) -> dict[Extent, int]:
+    """The DATA extents, and the blocks in each, that a write of `length` bytes at `offset` touches."""
+    found: dict[Extent, int] = {}
     if length <= 0:
         return found
     first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
-    for number in range(first // BLOCKS_PER_ZONE, last // BLOCKS_PER_ZONE + 1):
-        start = max(first - number * BLOCKS_PER_ZONE, 0)
-        end = min(last - number * BLOCKS_PER_ZONE, BLOCKS_PER_ZONE - 1)
-        found[Zone(ZoneKind.DATA, handle, number)] = (1 << (end + 1)) - (1 << start)
+    for number in range(first // BLOCKS_PER_EXTENT, last // BLOCKS_PER_EXTENT + 1):
+        start = max(first - number * BLOCKS_PER_EXTENT, 0)
+        end = min(last - number * BLOCKS_PER_EXTENT, BLOCKS_PER_EXTENT - 1)
+        found[Extent(ExtentKind.DATA, handle, number)] = (1 << (end + 1)) - (1 << start)
     return found
 
 
@@ -109,7 +109,7 @@ def touched(handle: bytes, offset: int, length: int) -> dict[Zone, int]:
 class Bitmap:
     """Where the copies may differ: the result of all lines of the journal, applied in order."""
 
-    marks: dict[Zone, Mark] = field(default_factory=dict)
+    marks: dict[Extent, Mark] = field(default_factory=dict)
     everything: bool = False
     """All files may differ, whatever `marks` says."""
     last_seen: dict[bytes, Place] = field(default_factory=dict)
@@ -123,13 +123,13 @@ class Bitmap:
             elif isinstance(line, LastSeen):
                 self.last_seen[line.handle] = (line.parent, line.name)
             elif line.mask or line.compare:
-                self.marks[line.zone] = line
+                self.marks[line.extent] = line
             else:
-                self.marks.pop(line.zone, None)
+                self.marks.pop(line.extent, None)
 
     def lines(self) -> list[Line]:
         """The fewest lines that give this bitmap."""
         first: list[Line] = [EverythingMark(True)] if self.everything else []
-        used = {zone.handle for zone in self.marks}
+        used = {extent.handle for extent in self.marks}
         named = [LastSeen(handle, *self.last_seen[handle]) for handle in sorted(used & self.last_seen.keys())]
-        return [*first, *named, *(self.marks[zone] for zone in sorted(self.marks))]
+        return [*first, *named, *(self.marks[extent] for extent in sorted(self.marks))]

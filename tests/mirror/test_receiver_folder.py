@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A receiver that a peer took over can put anything among its records. The agent works there outside of any cage."""
+"""A receiver that a peer took over can put anything into its folder. The agent works there outside of any cage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.node.disk import RECORDS
+from farmd.mirror.node.disk import RECEIVER_FOLDER
 from farmd.mirror.node.nodejournal import UNTRUSTED, NodeJournal
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.protocol import record
@@ -32,7 +32,7 @@ SLOT = encode_slot(RECORD, 0)
 
 @pytest.fixture(name="folder")
 def _folder(tmp_path: Path) -> Path:
-    (tmp_path / RECORDS).mkdir()
+    (tmp_path / RECEIVER_FOLDER).mkdir()
     return tmp_path
 
 
@@ -56,7 +56,7 @@ def test_a_link_in_the_place_of_the_mark_is_a_mark_and_is_not_followed(folder: P
 
     assert (victim.exists(), journal.is_untrusted) == (False, True)
     journal.clear()
-    assert list((folder / RECORDS).iterdir()) == []
+    assert list((folder / RECEIVER_FOLDER).iterdir()) == []
 
 
 def _link(path: Path, raw_disk: Path) -> None:
@@ -105,7 +105,7 @@ def test_only_a_regular_file_with_a_record_says_that_the_copy_is_untouched(
 
     assert [snapshot.untouched_record] == [None]
     snapshot.begin_change()
-    assert list((folder / RECORDS).iterdir()) == []
+    assert list((folder / RECEIVER_FOLDER).iterdir()) == []
 
 
 @pytest.fixture(name="mount")
