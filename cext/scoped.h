@@ -4,11 +4,11 @@
 //   HOLD_LOCK(&fs->stream_lock);	holds the mutex from here on
 //   HOLD_WRITE_LOCK(&fs->changes_lock);	holds the read-write lock, alone
 //   HOLD_READ_LOCK(stripe);		holds it together with other readers
+//   LEAVE_LOCK(&pool->lock);		unlocks a mutex that is held, and locks it again at the end of the block
 //   AUTO_CLOSE int fd = ...;		closes it unless it is negative; errno stays
 //   AUTO_FREE char *copy = ...;	frees it
 //
-// A lock that ends before its function gets a block of its own. Code unlocks by hand only to wait or work without a
-// lock that it takes again, and where one function takes a lock and another one gives it back.
+// A lock that ends before its function gets a block of its own. No other file unlocks by hand.
 #ifndef FARM_SCOPED_H
 #define FARM_SCOPED_H
 
@@ -26,6 +26,17 @@ static inline pthread_mutex_t *scoped_lock(pthread_mutex_t *mutex)
 static inline void scoped_unlock(pthread_mutex_t **mutex)
 {
 	pthread_mutex_unlock(*mutex);
+}
+
+static inline pthread_mutex_t *scoped_leave(pthread_mutex_t *mutex)
+{
+	pthread_mutex_unlock(mutex);
+	return mutex;
+}
+
+static inline void scoped_lock_again(pthread_mutex_t **mutex)
+{
+	pthread_mutex_lock(*mutex);
 }
 
 static inline pthread_rwlock_t *scoped_write_lock(pthread_rwlock_t *lock)
@@ -64,6 +75,9 @@ static inline void scoped_free(void *pointer)
 #define HOLD_LOCK(mutex)                                                                                               \
 	pthread_mutex_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_unlock), unused)) =                \
 	    scoped_lock(mutex)
+#define LEAVE_LOCK(mutex)                                                                                              \
+	pthread_mutex_t *SCOPED_NAME(left_, __LINE__) __attribute__((cleanup(scoped_lock_again), unused)) =            \
+	    scoped_leave(mutex)
 #define HOLD_WRITE_LOCK(lock)                                                                                          \
 	pthread_rwlock_t *SCOPED_NAME(held_, __LINE__) __attribute__((cleanup(scoped_rw_unlock), unused)) =            \
 	    scoped_write_lock(lock)

@@ -59,11 +59,12 @@ static void *take_items(void *argument)
 		void *item = pop(pool);
 		int wake = pool->limit && pool->count == pool->limit - 1;
 
-		pthread_mutex_unlock(&pool->lock);
-		if (wake)
-			pthread_cond_broadcast(&pool->drained);
-		pool->work(pool->context, item, &seat->scratch);
-		pthread_mutex_lock(&pool->lock);
+		{
+			LEAVE_LOCK(&pool->lock);
+			if (wake)
+				pthread_cond_broadcast(&pool->drained);
+			pool->work(pool->context, item, &seat->scratch);
+		}
 		if (--pool->under_way == 0)
 			pthread_cond_broadcast(&pool->drained);
 	}

@@ -150,9 +150,9 @@ static int set_all(struct setting *setting)
 	return error;
 }
 
-static int set_attributes(struct worker *worker, struct inode *inode, struct op *op)
+static int set_attributes(struct worker *worker, struct inode *inode, struct op *op, void *request)
 {
-	struct setting setting = {.worker = worker, .inode = inode, .in = (const void *)worker->body};
+	struct setting setting = {.worker = worker, .inode = inode, .in = request};
 	int error;
 
 	setting.fd = inode_get(worker->fs, inode);
@@ -189,10 +189,9 @@ void do_setattr(struct worker *worker)
 	struct inode *inode = inode_of(fs, worker->in->nodeid);
 	int kind = in->valid & FATTR_SIZE ? MIRROR_EVENT_WHOLE : MIRROR_EVENT_INODE;
 	// The new end decides whether the directory's event still covers the file: see dirty.c.
-	struct op *op = change_begin(worker, kind, inode, 0, in->valid & FATTR_SIZE ? in->size : 0);
+	uint64_t end = in->valid & FATTR_SIZE ? in->size : 0;
 
-	if (op)
-		change_end(fs, op, set_attributes(worker, inode, op));
+	change_run(worker, &(struct change_plan){kind, inode, 0, end, set_attributes, (void *)in});
 }
 
 void do_statfs(struct worker *worker)
@@ -300,17 +299,21 @@ static void after_xattr(struct mirror *fs, struct inode *inode, int fd, bool dro
 	atomic_store(&inode->mode, st.st_mode);
 }
 
-static void change_xattr(struct worker *worker, struct change *change, bool drop_sgid)
+struct xattr_change {
+	struct change *change;
+	bool drop_sgid;
+};
+
+static int make_xattr_change(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
-	struct inode *inode = inode_of(fs, worker->in->nodeid);
+	const struct xattr_change *wanted = context;
+	struct change *change = wanted->change;
 	int fd, error;
 
 	change->inode = inode;
 	change->wait = WAIT_IF_BEHIND;
-	change->op = change_begin(worker, MIRROR_EVENT_INODE, inode, 0, 0);
-	if (!change->op)
-		return;
+	change->op = op;
 	atomic_store(&inode->has_no_capability, false);
 	fd = inode_get(fs, inode);
 	if (fd < 0)
@@ -321,10 +324,18 @@ static void change_xattr(struct worker *worker, struct change *change, bool drop
 		error = inode_delxattr(fd, change->name);
 	if (!error) {
 		stream_change(fs, change);
-		after_xattr(fs, inode, fd, drop_sgid);
+		after_xattr(fs, inode, fd, wanted->drop_sgid);
 	}
 	inode_put(inode, fd);
-	change_end(fs, change->op, error);
+	return error;
+}
+
+static void change_xattr(struct worker *worker, struct change *change, bool drop_sgid)
+{
+	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
+	struct xattr_change wanted = {change, drop_sgid};
+
+	change_run(worker, &(struct change_plan){MIRROR_EVENT_INODE, inode, 0, 0, make_xattr_change, &wanted});
 }
 
 void do_setxattr(struct worker *worker)

@@ -1,21 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-// Begins and ends every change. A change begins only while changes are not frozen (mirror_freeze), and only when the
-// activity log names what the change may touch (dirty.c; Python says so by mirror_confirm).
+// Runs every change. A change begins only while changes are not frozen (mirror_freeze), and only when the activity log
+// names what the change may touch (dirty.c; Python says so by mirror_confirm).
 #include <errno.h>
 #include "datapath.h"
 
-// Lets this change begin as soon as changes are not frozen.
-static void lock_changes(struct mirror *fs)
+static bool is_frozen(struct mirror *fs)
 {
-	for (;;) {
-		pthread_rwlock_rdlock(&fs->changes_lock);
-		HOLD_LOCK(&fs->stream_lock);
-		if (!fs->frozen)
-			return;
-		pthread_rwlock_unlock(&fs->changes_lock);
-		while (fs->frozen)
-			pthread_cond_wait(&fs->thaw_wake, &fs->stream_lock);
-	}
+	HOLD_LOCK(&fs->stream_lock);
+	return fs->frozen;
+}
+
+static void await_thaw(struct mirror *fs)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	while (fs->frozen)
+		pthread_cond_wait(&fs->thaw_wake, &fs->stream_lock);
 }
 
 static bool is_refused(struct mirror *fs, const struct inode *inode)
@@ -24,29 +23,47 @@ static bool is_refused(struct mirror *fs, const struct inode *inode)
 	return fs->state == MIRROR_REFUSING && !inode->excluded;
 }
 
-struct op *change_begin(struct worker *worker, int kind, struct inode *inode, uint64_t offset, uint64_t length)
+// Returns 0 or -errno. Sets `*op` only if it has called plan->make.
+static int report_and_make(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
 	struct mirror *fs = worker->fs;
-	struct op *op = NULL;
-	bool refused;
 
-	lock_changes(fs);
-	refused = is_refused(fs, inode);
-	if (!refused)
-		dirty_report(fs, kind, inode, offset, length);
+	if (is_refused(fs, plan->inode))
+		return -EIO;
+	dirty_report(fs, plan->kind, plan->inode, plan->offset, plan->length);
 	// When the mirror stops, no thread writes the activity log any more, so nothing may change.
-	refused |= atomic_load(&fs->stopping);
-	if (!refused)
-		op = op_new(worker);
-	if (!op) {
-		pthread_rwlock_unlock(&fs->changes_lock);
-		reply(worker, refused ? -EIO : -ENOMEM, NULL, 0);
-	}
-	return op;
+	if (atomic_load(&fs->stopping))
+		return -EIO;
+	*op = op_new(worker);
+	return *op ? plan->make(worker, plan->inode, *op, plan->context) : -ENOMEM;
 }
 
-void change_end(struct mirror *fs, struct op *op, int error)
+// Waits for a thaw without changes_lock, because a resync takes that lock to attach the peer while changes are frozen.
+static int make_when_thawed(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
-	pthread_rwlock_unlock(&fs->changes_lock);
-	op_done(fs, op, event_after_io(fs, error)); // EROFS may also come from a change of names
+	for (;; await_thaw(worker->fs)) {
+		HOLD_READ_LOCK(&worker->fs->changes_lock);
+		if (!is_frozen(worker->fs))
+			return report_and_make(worker, plan, op);
+	}
+}
+
+bool change_run(struct worker *worker, const struct change_plan *plan)
+{
+	struct op *op = NULL;
+	int error = make_when_thawed(worker, plan, &op);
+
+	if (!op) {
+		reply(worker, error, NULL, 0);
+		return false;
+	}
+	op_done(worker->fs, op, event_after_io(worker->fs, error)); // EROFS may also come from a change of names
+	return true;
+}
+
+void change_names(struct worker *worker, change_maker *make, void *context)
+{
+	struct inode *directory = inode_of(worker->fs, worker->in->nodeid);
+
+	change_run(worker, &(struct change_plan){MIRROR_EVENT_NAMES, directory, 0, 0, make, context});
 }

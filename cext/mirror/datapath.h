@@ -122,7 +122,7 @@ struct mirror {
 	struct parts parts;
 	uint64_t mount_id; // of our own mount, so that no other at the same place is unmounted
 	pthread_t threads[MAX_WORKERS], sender, ack_thread, clock;
-	// The mount is ending, and no change may begin any more. change_begin() reads this with changes_lock held.
+	// The mount is ending, and no change may begin any more. change_run() reads this with changes_lock held.
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
 	atomic_bool synced;  // sync_here() has synced all that was written before the mount. Set after that sync
@@ -293,10 +293,22 @@ void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct i
 void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c
-// Begins a change: waits while changes are frozen, and until the activity log names what the change may touch. The
-// caller gives the op to change_end(). NULL: the change must not be made, and an error was replied.
-struct op *change_begin(struct worker *worker, int kind, struct inode *inode, uint64_t offset, uint64_t length);
-void change_end(struct mirror *fs, struct op *op, int error);
+// Makes a change here, sends its frames, and puts the reply into `op`. 0 or -errno.
+typedef int change_maker(struct worker *worker, struct inode *inode, struct op *op, void *context);
+
+struct change_plan {
+	int kind; // this field and the next three say what the change may touch: see dirty_report()
+	struct inode *inode;
+	uint64_t offset, length;
+	change_maker *make;
+	void *context;
+};
+
+// Waits while changes are frozen, and until the activity log names what the change may touch. Then calls plan->make.
+// The kernel gets a reply in any case. False: the change was refused, and plan->make was not called.
+bool change_run(struct worker *worker, const struct change_plan *plan);
+// The same for a change of names in the request's directory.
+void change_names(struct worker *worker, change_maker *make, void *context);
 
 // peer.c
 void *peer_sender(void *fs);
@@ -313,8 +325,9 @@ void fill_attr(struct fuse_attr *attr, const struct stat *st);
 void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *inode, const struct stat *st);
 
 // files.c
-// Begins a change of a file's data. Returns its descriptor for inode_put(), or -1: an error was replied.
-int data_begin(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, struct op **op);
+// change_run() for a change of a file's data. `make` gets a pointer to the file's descriptor as its context, and gives
+// the descriptor to inode_put().
+void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make);
 // Clears set-user-ID and set-group-ID bits here and at the peer, as the kernel does for writers without CAP_FSETID.
 void drop_privileges(struct worker *worker, struct inode *inode);
 
@@ -322,7 +335,7 @@ void drop_privileges(struct worker *worker, struct inode *inode);
 typedef void handler(struct worker *worker);
 handler do_lookup, do_create, do_mknod, do_mkdir, do_symlink, do_link, do_unlink, do_rmdir, do_rename, do_rename2;
 handler do_tmpfile, do_readlink;
-handler do_read, do_write, do_fsync, do_fallocate, do_lseek, do_copy, do_syncfs;
+handler do_read, do_write, do_fsync, do_fallocate, do_lseek, do_copy;
 handler do_getattr, do_setattr, do_statfs, do_getxattr, do_setxattr, do_listxattr, do_removexattr;
 handler do_readdir, do_readdirplus, do_fsyncdir;
 

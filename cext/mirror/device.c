@@ -149,6 +149,7 @@ static void do_destroy(struct worker *worker)
 }
 
 // Opening and closing have no handler: the answer ENOSYS tells the kernel that it need not ask again.
+// FUSE_SYNCFS has none, because the kernel sends it only to mounts of the types fuseblk and virtiofs.
 static handler *const handlers[] = {
     [FUSE_LOOKUP] = do_lookup,
     [FUSE_FORGET] = do_forget,
@@ -171,7 +172,6 @@ static handler *const handlers[] = {
     [FUSE_READ] = do_read,
     [FUSE_WRITE] = do_write,
     [FUSE_FSYNC] = do_fsync,
-    [FUSE_SYNCFS] = do_syncfs,
     [FUSE_FALLOCATE] = do_fallocate,
     [FUSE_LSEEK] = do_lseek,
     [FUSE_COPY_FILE_RANGE] = do_copy,

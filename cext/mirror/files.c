@@ -24,7 +24,7 @@ static int range_fits(int fd, uint64_t end)
 	return end > MAX_SIZE || lseek(fd, (off_t)end, SEEK_SET) < 0 ? -EFBIG : 0;
 }
 
-int data_begin(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, struct op **op)
+void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make)
 {
 	int fd = inode_open(worker->fs, inode, true), error = fd < 0 ? fd : range_fits(fd, offset + length);
 	bool is_kept = fd == inode->path_fd;
@@ -32,12 +32,10 @@ int data_begin(struct worker *worker, struct inode *inode, uint64_t offset, uint
 	// Checked first: the peer gets the data before the local file, and must not get what this node then refuses.
 	if (error)
 		reply(worker, event_after_io(worker->fs, error), NULL, 0);
-	*op = error ? NULL : change_begin(worker, MIRROR_EVENT_DATA, inode, offset, length);
-	if (*op)
-		return fd;
+	else if (change_run(worker, &(struct change_plan){MIRROR_EVENT_DATA, inode, offset, length, make, &fd}))
+		return;
 	if (fd >= 0 && !is_kept) // not inode_put(): after the reply the inode may be gone
 		close(fd);
-	return -1;
 }
 
 void do_read(struct worker *worker)
@@ -153,17 +151,13 @@ static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const s
 	return done;
 }
 
-void do_write(struct worker *worker)
+static int write_data(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_write_in *in = (const void *)worker->body;
-	struct inode *inode = inode_of(fs, worker->in->nodeid);
-	struct op *op;
+	int fd = *(int *)context, error;
 	size_t done;
-	int fd = data_begin(worker, inode, in->offset, in->size, &op), error;
 
-	if (fd < 0)
-		return;
 	if (in->write_flags & FUSE_WRITE_KILL_SUIDGID)
 		drop_privileges(worker, inode);
 	{
@@ -174,7 +168,14 @@ void do_write(struct worker *worker)
 	times_mark(fs, inode);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)done};
 	op->size = sizeof(struct fuse_write_out);
-	change_end(fs, op, done ? 0 : error);
+	return done ? 0 : error;
+}
+
+void do_write(struct worker *worker)
+{
+	const struct fuse_write_in *in = (const void *)worker->body;
+
+	change_data(worker, inode_of(worker->fs, worker->in->nodeid), in->offset, in->size, write_data);
 }
 
 // The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
@@ -232,19 +233,4 @@ void do_fsyncdir(struct worker *worker)
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
 
 	sync_inode(worker, inode, handle_open(&worker->fs->parts, &inode->handle, O_RDONLY | O_DIRECTORY));
-}
-
-void do_syncfs(struct worker *worker)
-{
-	struct mirror *fs = worker->fs;
-	struct op *op = op_new(worker);
-	struct change change = {.frame = {.op = WIRE_SYNCFS}, .inode = fs->root, .op = op, .wait = WAIT_SYNC};
-
-	if (!op) {
-		reply(worker, -ENOMEM, NULL, 0);
-		return;
-	}
-	times_send_all(fs);
-	stream_change(fs, &change);
-	op_done(fs, op, event_after_sync(fs, parts_sync(&fs->parts)));
 }

@@ -161,10 +161,5 @@ static int take_in(struct receiver *receiver, struct intake *intake)
 
 bool receiver_take_in(struct receiver *receiver)
 {
-	bool goes_on;
-
-	apply_begin();
-	goes_on = take_in(receiver, &receiver->intake) == 1;
-	apply_end();
-	return goes_on;
+	return apply_when_unpaused(receiver, take_in) == 1;
 }

@@ -52,18 +52,21 @@ static int make_link(struct worker *worker, struct inode *parent, struct inode *
 	return error;
 }
 
+static int add_name(struct worker *worker, struct inode *parent, struct op *op, void *context)
+{
+	const struct fuse_link_in *in = (const void *)worker->body;
+	const char *name = (const char *)(in + 1);
+	struct inode *inode = context;
+
+	dirty_link(worker->fs, parent, name, inode);
+	return make_link(worker, parent, inode, name, op);
+}
+
 void do_link(struct worker *worker)
 {
-	struct mirror *fs = worker->fs;
 	const struct fuse_link_in *in = (const void *)worker->body;
-	struct inode *parent = inode_of(fs, worker->in->nodeid), *inode = inode_of(fs, in->oldnodeid);
-	const char *name = (const char *)(in + 1);
-	struct op *op = change_begin(worker, MIRROR_EVENT_NAMES, parent, 0, 0);
 
-	if (!op)
-		return;
-	dirty_link(fs, parent, name, inode);
-	change_end(fs, op, make_link(worker, parent, inode, name, op));
+	change_names(worker, add_name, inode_of(worker->fs, in->oldnodeid));
 }
 
 // The file is about to lose this name. Keeps it open, because a program may be using it.
@@ -108,34 +111,31 @@ static void send_removal(struct mirror *fs, struct inode *parent, const char *na
 	times_mark(fs, parent);
 }
 
-static void remove_name(struct worker *worker, int flags, int wire)
+static int remove_name(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
-	struct inode *parent = inode_of(fs, worker->in->nodeid);
 	const char *name = worker->body;
-	struct op *op = change_begin(worker, MIRROR_EVENT_NAMES, parent, 0, 0);
+	bool is_directory = *(bool *)context;
 	int dir, error;
 
-	if (!op)
-		return;
-	dirty_name(fs, parent, name, flags & AT_REMOVEDIR);
+	dirty_name(fs, parent, name, is_directory);
 	keep_open(fs, parent, name);
 	dir = inode_get(fs, parent);
-	error = dir < 0 ? dir : unlinkat(dir, name, flags) ? -errno : 0;
+	error = dir < 0 ? dir : unlinkat(dir, name, is_directory ? AT_REMOVEDIR : 0) ? -errno : 0;
 	inode_put(parent, dir);
 	if (!error)
-		send_removal(fs, parent, name, wire, op);
-	change_end(fs, op, error);
+		send_removal(fs, parent, name, is_directory ? WIRE_RMDIR : WIRE_UNLINK, op);
+	return error;
 }
 
 void do_unlink(struct worker *worker)
 {
-	remove_name(worker, 0, WIRE_UNLINK);
+	change_names(worker, remove_name, &(bool){false});
 }
 
 void do_rmdir(struct worker *worker)
 {
-	remove_name(worker, AT_REMOVEDIR, WIRE_RMDIR);
+	change_names(worker, remove_name, &(bool){true});
 }
 
 struct move {
@@ -197,6 +197,23 @@ static bool crosses_exclusion(struct mirror *fs, const struct move *move)
 	       excluded_below(fs, move->to, move->new_name);
 }
 
+static int make_move(struct worker *worker, struct inode *from, struct op *op, void *context)
+{
+	struct mirror *fs = worker->fs;
+	const struct move *move = context;
+	int error;
+
+	dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0);
+	dirty_move(fs, from, move->name, move->to, move->new_name);
+	if (crosses_exclusion(fs, move))
+		return -EXDEV;
+	keep_open(fs, move->to, move->new_name);
+	error = move_locally(fs, move);
+	if (!error)
+		send_move(fs, move, op);
+	return error;
+}
+
 static void rename_names(struct worker *worker, uint64_t new_dir, uint32_t flags, const char *names)
 {
 	struct mirror *fs = worker->fs;
@@ -205,26 +222,11 @@ static void rename_names(struct worker *worker, uint64_t new_dir, uint32_t flags
 			    .name = names,
 			    .new_name = names + strlen(names) + 1,
 			    .flags = flags};
-	struct op *op;
-	int error;
 
-	if (flags & ~(uint32_t)(RENAME_EXCHANGE | RENAME_NOREPLACE)) {
+	if (flags & ~(uint32_t)(RENAME_EXCHANGE | RENAME_NOREPLACE))
 		reply(worker, -EINVAL, NULL, 0);
-		return;
-	}
-	op = change_begin(worker, MIRROR_EVENT_NAMES, move.from, 0, 0);
-	if (!op)
-		return;
-	dirty_report(fs, MIRROR_EVENT_NAMES, move.to, 0, 0);
-	dirty_move(fs, move.from, move.name, move.to, move.new_name);
-	error = crosses_exclusion(fs, &move) ? -EXDEV : 0;
-	if (!error) {
-		keep_open(fs, move.to, move.new_name);
-		error = move_locally(fs, &move);
-	}
-	if (!error)
-		send_move(fs, &move, op);
-	change_end(fs, op, error);
+	else
+		change_names(worker, make_move, &move);
 }
 
 void do_rename(struct worker *worker)

@@ -82,7 +82,7 @@ struct making { // of a new inode
 };
 
 // A new inode was made here and cannot be sent. So this drops the peer, and the next resync sends the inode. If the
-// disk has failed, the peer is not dropped: it must stay in sync, so that it can take over. change_end() reports that
+// disk has failed, the peer is not dropped: it must stay in sync, so that it can take over. change_run() reports that
 // failure.
 static void drop_peer(struct mirror *fs, int code)
 {
@@ -131,17 +131,14 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 	return 0;
 }
 
-static void make(struct worker *worker, struct making *making)
+static int make_entry(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
-	struct op *op;
+	struct making *making = context;
 	int error;
 
-	making->parent = inode_of(fs, worker->in->nodeid);
+	making->parent = parent;
 	making->fd = -1;
-	op = change_begin(worker, MIRROR_EVENT_NAMES, making->parent, 0, 0);
-	if (!op)
-		return;
 	if (making->name)
 		dirty_name(fs, making->parent, making->name, making->wire == WIRE_MKDIR);
 	making->dir = inode_get(fs, making->parent);
@@ -161,7 +158,12 @@ static void make(struct worker *worker, struct making *making)
 		inode_keep_open_by(fs, making->inode, making->fd);
 	else if (making->fd >= 0)
 		close(making->fd);
-	change_end(fs, op, error);
+	return error;
+}
+
+static void make(struct worker *worker, struct making *making)
+{
+	change_names(worker, make_entry, making);
 }
 
 void do_create(struct worker *worker)

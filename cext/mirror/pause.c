@@ -18,29 +18,29 @@
 // before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next round.
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
-// 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and apply_begin() loads it while
-// it holds that lock. So no change begins after receiver_pause() has returned, until the pause ends.
+// 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and is_paused() loads it under
+// that lock. So no change begins after receiver_pause() has returned, until the pause ends.
 static _Atomic uint64_t paused_until_ns;
 
-void apply_begin(void)
+static bool is_paused(void)
 {
 	uint64_t until_ns;
 
-	pthread_mutex_lock(&applying);
 	while ((until_ns = atomic_load(&paused_until_ns)) > 0) {
-		if (steady_ns() >= until_ns) {
-			atomic_compare_exchange_strong(&paused_until_ns, &until_ns, 0);
-			continue;
-		}
-		pthread_mutex_unlock(&applying);
-		poll(NULL, 0, 1);
-		pthread_mutex_lock(&applying);
+		if (steady_ns() < until_ns)
+			return true;
+		atomic_compare_exchange_strong(&paused_until_ns, &until_ns, 0);
 	}
+	return false;
 }
 
-void apply_end(void)
+int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *))
 {
-	pthread_mutex_unlock(&applying);
+	for (;; poll(NULL, 0, 1)) {
+		HOLD_LOCK(&applying);
+		if (!is_paused())
+			return apply(receiver, &receiver->intake);
+	}
 }
 
 void receiver_pause(uint32_t ms)

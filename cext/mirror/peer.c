@@ -52,12 +52,13 @@ void *peer_sender(void *context)
 
 		if (!is_full)
 			pthread_cond_wait(&fs->stream_wake, &fs->stream_lock);
-		pthread_mutex_unlock(&fs->stream_lock);
-		if (is_full)
-			transport_wait(&fs->transport, 1, 200);
-		else
-			nanosleep(&pause, NULL); // more frames may come that can go with the first one
-		pthread_mutex_lock(&fs->stream_lock);
+		{
+			LEAVE_LOCK(&fs->stream_lock);
+			if (is_full)
+				transport_wait(&fs->transport, 1, 200);
+			else
+				nanosleep(&pause, NULL); // more frames may come that can go with the first one
+		}
 		if (fs->state == MIRROR_PAIRED)
 			stream_push(fs);
 	}

@@ -10,19 +10,17 @@
 // Most bytes of one copy, because writers of both files wait for it.
 #define MAX_COPY (16ull << 20)
 
-void do_fallocate(struct worker *worker)
+static int allocate_range(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_fallocate_in *in = (const void *)worker->body;
-	struct inode *inode = inode_of(fs, worker->in->nodeid);
 	struct change change = {
 	    .frame = {.op = WIRE_ALLOCATE, .mode = in->mode, .offset = in->offset, .length = in->length},
 	    .inode = inode,
+	    .op = op,
 	    .wait = WAIT_WRITE};
-	int fd = data_begin(worker, inode, in->offset, in->length, &change.op), error;
+	int fd = *(int *)context, error;
 
-	if (fd < 0)
-		return;
 	// For a write the kernel says whether to clear the set-user-ID bits. For fallocate it does not, so clear them
 	// unless the caller is root.
 	if (worker->in->uid)
@@ -35,7 +33,14 @@ void do_fallocate(struct worker *worker)
 	}
 	inode_put(inode, fd);
 	times_mark(fs, inode);
-	change_end(fs, change.op, error);
+	return error;
+}
+
+void do_fallocate(struct worker *worker)
+{
+	const struct fuse_fallocate_in *in = (const void *)worker->body;
+
+	change_data(worker, inode_of(worker->fs, worker->in->nodeid), in->offset, in->length, allocate_range);
 }
 
 void do_lseek(struct worker *worker)
@@ -111,13 +116,20 @@ static void copy_range(struct worker *worker, struct inode *from, struct inode *
 	op->size = sizeof(struct fuse_write_out);
 }
 
+static int copy_and_put(struct worker *worker, struct inode *to, struct op *op, void *context)
+{
+	int fd = *(int *)context;
+
+	copy_range(worker, inode_of(worker->fs, worker->in->nodeid), to, fd, op);
+	inode_put(to, fd);
+	return 0; // an error is in the op
+}
+
 void do_copy(struct worker *worker)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_copy_file_range_in *in = (const void *)worker->body;
 	struct inode *from = inode_of(fs, worker->in->nodeid), *to = inode_of(fs, in->nodeid_out);
-	struct op *op;
-	int fd;
 
 	// The peer cannot copy from an excluded file, which it does not have. It may also be unable to copy from one
 	// part to another, because it may keep them on two file systems.
@@ -125,10 +137,5 @@ void do_copy(struct worker *worker)
 		reply(worker, -EXDEV, NULL, 0);
 		return;
 	}
-	fd = data_begin(worker, to, in->off_out, in->len < MAX_COPY ? in->len : MAX_COPY, &op);
-	if (fd < 0)
-		return;
-	copy_range(worker, from, to, fd, op);
-	inode_put(to, fd);
-	change_end(fs, op, 0);
+	change_data(worker, to, in->off_out, in->len < MAX_COPY ? in->len : MAX_COPY, copy_and_put);
 }

@@ -103,9 +103,8 @@ int receiver_fail(struct receiver *receiver, int code, const char *why); // retu
 // Applies what has arrived, or waits a little for more. False: the stream is over.
 bool receiver_take_in(struct receiver *receiver);
 
-// pause.c: a thread may change the copy only between these two calls.
-void apply_begin(void);
-void apply_end(void);
+// pause.c: a thread may change the copy only inside `apply`. Returns what that returns.
+int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
 // To be called after a file's contents have changed.
 void note_written(uint64_t offset, uint64_t length);
 

@@ -22,9 +22,8 @@ static void read_on(struct receiver *receiver)
 
 	receiver->reading = true;
 	while (goes_on && !(receiver->jobs && receiver->idle)) {
-		pthread_mutex_unlock(&receiver->threads_lock);
+		LEAVE_LOCK(&receiver->threads_lock);
 		goes_on = receiver_take_in(receiver);
-		pthread_mutex_lock(&receiver->threads_lock);
 	}
 	receiver->reading = false;
 	receiver->ended = !goes_on;
@@ -53,9 +52,8 @@ static void take_turns(struct receiver *receiver)
 		if (receiver->jobs) {
 			struct sync_job *job = sync_next(receiver);
 
-			pthread_mutex_unlock(&receiver->threads_lock);
+			LEAVE_LOCK(&receiver->threads_lock);
 			sync_finish(receiver, job);
-			pthread_mutex_lock(&receiver->threads_lock);
 		} else if (!receiver->ended) {
 			receiver->idle++;
 			pthread_cond_wait(&receiver->threads_wake, &receiver->threads_lock);
@@ -77,12 +75,11 @@ static void *send_alive(void *context)
 	while (!receiver->ended) {
 		if (pthread_cond_timedwait(&receiver->end_wake, &receiver->threads_lock, &end) != ETIMEDOUT)
 			continue;
-		pthread_mutex_unlock(&receiver->threads_lock);
+		LEAVE_LOCK(&receiver->threads_lock);
 		if (atomic_load(&receiver->acks_sent) == sent)
 			send_ack(receiver, ACK_ALIVE, atomic_load(&receiver->acked), 0, 0);
 		sent = atomic_load(&receiver->acks_sent);
 		end = steady_in(ALIVE_MS);
-		pthread_mutex_lock(&receiver->threads_lock);
 	}
 	return NULL;
 }

@@ -56,3 +56,9 @@ def test_no_wait_ends_by_the_wall_clock() -> None:
     """If it is set back, such a wait takes longer by as much. `cext/steady.h` has what to use instead."""
     texts = {path: path.read_text() for path in CEXT.rglob("*.[ch]")}
     assert [path.name for path, text in texts.items() if re.search(r"\bCLOCK_REALTIME\b", text)] == []
+
+
+def test_no_file_unlocks_by_hand() -> None:
+    """A new early return would leave the lock taken. `cext/scoped.h` has what to use instead."""
+    texts = {path: path.read_text() for path in CEXT.rglob("*.[ch]")}
+    assert [path.name for path, text in texts.items() if re.search(r"\bpthread_\w+_unlock\b", text)] == ["scoped.h"]
