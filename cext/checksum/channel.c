@@ -78,7 +78,7 @@ static int write_all(struct channel *channel, struct iovec *parts, int count)
 			if (run_stopping(run))
 				return -1;
 			if (steady_ns() - since > run->options->timeout_ms * 1000000ull)
-				return run_fail(run, ETIMEDOUT, "the peer took nothing for %u ms",
+				return run_fail(run, ETIMEDOUT, "the peer accepted no data for %u ms",
 						run->options->timeout_ms);
 			continue;
 		}
@@ -164,7 +164,8 @@ int channel_send_with(struct channel *channel, uint8_t type, const struct buffer
 	if (body && body->failed)
 		return run_fail(channel->run, ENOMEM, "out of memory");
 	if (used + length > FRAME_MAX)
-		return run_fail(channel->run, EMSGSIZE, "a frame of %zu bytes is too long", used + length);
+		return run_fail(channel->run, EMSGSIZE, "a message of %zu bytes is too long to send to the peer",
+				used + length);
 	if (run_stopping(channel->run))
 		return -1;
 	HOLD_LOCK(&channel->lock);
@@ -212,7 +213,7 @@ static int heard_failure(struct channel *channel, struct frame *frame)
 	uint32_t code = take_u32(&frame->body);
 
 	take_string(&frame->body, text, sizeof(text));
-	return run_fail(channel->run, code < 4096 && !frame->body.bad ? (int)code : EPROTO, "the peer gave up: %s",
+	return run_fail(channel->run, code < 4096 && !frame->body.bad ? (int)code : EPROTO, "the peer has stopped: %s",
 			text);
 }
 
@@ -223,7 +224,7 @@ int channel_receive(struct channel *channel, struct frame *frame)
 					   channel->receive_number, frame);
 
 		if (size < 0)
-			return run_fail(channel->run, EPROTO, "the peer sent a damaged or foreign frame (number %llu)",
+			return run_fail(channel->run, EPROTO, "the peer sent damaged or invalid data (message %llu)",
 					(unsigned long long)channel->receive_number);
 		if (size == 0) {
 			if (fill(channel))
@@ -270,7 +271,7 @@ static int greet(struct channel *channel, int is_source, const struct digest ids
 	struct frame frame;
 
 	if (getrandom(&nonces[0], sizeof(nonces[0]), 0) != sizeof(nonces[0]))
-		return run_fail(run, errno, "no random numbers: %s", strerror(errno));
+		return run_fail(run, errno, "the kernel gives no random numbers: %s", strerror(errno));
 	put_u64(&hello, CHANNEL_MAGIC);
 	put_u16(&hello, PROTOCOL_VERSION);
 	put_u8(&hello, (uint8_t)is_source);
@@ -287,12 +288,13 @@ static int greet(struct channel *channel, int is_source, const struct digest ids
 	theirs[0] = take_digest(&frame.body);
 	theirs[1] = take_digest(&frame.body);
 	if (frame.type != FRAME_HELLO || frame.body.bad || magic != CHANNEL_MAGIC)
-		return run_fail(run, EPROTO, "the peer does not speak this protocol");
+		return run_fail(run, EPROTO, "the peer did not answer as a mirror's comparison does");
 	if (version != PROTOCOL_VERSION)
-		return run_fail(run, EPROTO, "the peer speaks version %u of the protocol, this side %u", version,
+		return run_fail(run, EPROTO,
+				"the peer has version %u of the protocol for comparisons, this node has %u", version,
 				PROTOCOL_VERSION);
 	if (source == is_source)
-		return run_fail(run, EPROTO, "both ends are %s", is_source ? "sources" : "targets");
+		return run_fail(run, EPROTO, "both nodes want to %s the files", is_source ? "send" : "receive");
 	// Both sides make the same secret: the source's nonce comes first.
 	struct digest seed[2] = {nonces[is_source ? 0 : 1], nonces[is_source ? 1 : 0]};
 
@@ -328,7 +330,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 	if (greet(channel, is_source, ids, theirs))
 		return -1;
 	channel->pinging = pthread_create(&channel->pinger, NULL, ping, channel) == 0;
-	return channel->pinging ? 0 : run_fail(run, EAGAIN, "no thread can be started");
+	return channel->pinging ? 0 : run_fail(run, EAGAIN, "threads cannot be started");
 }
 
 // Tells the peer why the run failed, if the connection takes it at once. Frames that still wait go first: frames are

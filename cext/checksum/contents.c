@@ -280,7 +280,7 @@ void hash_segment(void *context, void *item, struct scratch *scratch)
 
 static int bad_part(struct target *target)
 {
-	return run_fail(&target->run, EPROTO, "the source sent contents that nobody asked for");
+	return run_fail(&target->run, EPROTO, "the peer sent invalid data: contents that this node did not ask for");
 }
 
 static int part_fits(const struct target *target, const struct slot *slot, uint64_t offset, uint64_t length)

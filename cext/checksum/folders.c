@@ -41,8 +41,8 @@ void todo_free(struct todo *todo)
 
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name)
 {
-	return run_fail(&target->run, code, "%s %s%s%s: %s", doing, folder, *folder && *name ? "/" : "",
-			*folder || *name ? name : "the directory itself", strerror(code));
+	return run_fail(&target->run, code, "%s %s%s%s failed: %s", doing, folder, *folder && *name ? "/" : "",
+			*folder || *name ? name : "the replicated directory", strerror(code));
 }
 
 int target_changes(struct target *target)

@@ -151,7 +151,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 
 	COUNT(&target->run, files_seen, !there); // the others were counted when this side was scanned
 	if (listing->fd >= 0 && !there && errno != ENOENT)
-		return target_fail(target, errno, "looking at", listing->folder->path, wanted->name);
+		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
 	verdict->there = there;
 	if (wanted->kind == CONTENT_SKIP || (there && mine->local.mount_root)) {
 		verdict->is = NAME_UNREADABLE;

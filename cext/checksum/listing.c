@@ -71,7 +71,8 @@ static int open_folder(struct target *target, struct listing *listing)
 static int keep_self(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	if (listing->have_self)
-		return run_fail(&target->run, EPROTO, "the source described %s twice", listing->folder->path);
+		return run_fail(&target->run, EPROTO, "the peer sent invalid data: the attributes of %s twice",
+				listing->folder->path);
 	listing->have_self = 1;
 	listing->self = wanted->meta;
 	put(&listing->self_xattrs, wanted->xattrs, wanted->xattrs_length);
@@ -84,15 +85,16 @@ int listing_entry(struct target *target, struct listing *listing, const struct e
 	if (!*wanted->name)
 		return keep_self(target, listing, wanted);
 	if (exclude_child(target->run.options->excluded, listing->folder->path, wanted->name))
-		return run_fail(&target->run, EPROTO, "the source sent %s%s%s, which is not replicated here",
+		return run_fail(&target->run, EPROTO, "the peer sent %s%s%s, which is not replicated here",
 				listing->folder->path, *listing->folder->path ? "/" : "", wanted->name);
 	int added = hashset_add(&listing->seen, name_key(target, wanted->name));
 
 	if (added < 0)
 		return target_fail(target, ENOMEM, "listing", listing->folder->path, "");
 	if (!added || !listing->have_self)
-		return run_fail(&target->run, EPROTO, "the source's list of %s is out of order or has a name twice",
-				*listing->folder->path ? listing->folder->path : "the directory itself");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: its list of %s is out of order or has a name twice",
+				*listing->folder->path ? listing->folder->path : "the replicated directory");
 	return reconcile(target, listing, wanted);
 }
 
@@ -192,14 +194,15 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags)
 		char *slash = strrchr(folder->path, '/');
 
 		if (!*folder->path)
-			return run_fail(&target->run, ENOENT, "the source's directory is gone");
+			return run_fail(&target->run, ENOENT, "the directory to copy from is gone");
 		*(slash ? slash : folder->path) = 0;
 		result = folder_again(target, folder, "");
 	} else if (flags & ENTRIES_UNREADABLE) {
 		folder->may_differ = 1;
 		run_report(&target->run, CHECKSUM_UNREADABLE, EIO, folder->path, "");
 	} else if (!listing->have_self) {
-		return run_fail(&target->run, EPROTO, "the source's list has no directory");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: a list of names without its directory");
 	} else if (listing->fd >= 0) {
 		result = delete_extras(target, listing) || reconcile_self(target, listing) ? -1 : 0;
 	}

@@ -183,11 +183,12 @@ int memo_open(struct memo *memo, struct run *run)
 	if (!run->options->memo_path)
 		return 0;
 	if (describe_root(memo, &now))
-		return run_fail(run, errno, "the directory cannot be described: %s", strerror(errno));
+		return run_fail(run, errno, "the attributes of the replicated directory cannot be read: %s",
+				strerror(errno));
 	if (!memo->trusted_system)
 		return 0;
 	if (load(memo, "", &memo->kept, &now) || load(memo, ".partial", &memo->partial, &now))
-		return run_fail(run, ENOMEM, "out of memory for the memo");
+		return run_fail(run, ENOMEM, "out of memory for the list of files found equal");
 	return 0;
 }
 
@@ -226,19 +227,20 @@ int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
 	clock_gettime(CLOCK_REALTIME_COARSE, &clock);
 	memo->before_ns = clock.tv_sec * 1000000000ll + clock.tv_nsec - SLACK_NS;
 	if (is_source && keeps && (errno = -parts_sync(&run->parts)))
-		return run_fail(run, errno, "the source's file system cannot be written back: %s", strerror(errno));
+		return run_fail(run, errno, "the file system to copy from cannot be synced to its disk: %s",
+				strerror(errno));
 	believe(memo, plan);
 	if (describe_root(memo, &head) || load_key(memo, &head))
-		return run_fail(run, errno, "the memo %s cannot be begun: %s", run->options->memo_path,
-				strerror(errno));
+		return run_fail(run, errno, "the list of files found equal (%s) cannot be created: %s",
+				run->options->memo_path, strerror(errno));
 	secret_make(&memo->key, head.key, sizeof(head.key));
 	if (!keeps)
 		return 0;
 	head.id = plan->id;
 	head.attempts = memo->attempt = plan->attempt;
 	if (open_partial(memo, &head, memo->partial.stamps.room && digest_same(memo->partial.id, plan->id)))
-		return run_fail(run, errno, "the memo %s cannot be written: %s", run->options->memo_path,
-				strerror(errno));
+		return run_fail(run, errno, "the list of files found equal (%s) cannot be written: %s",
+				run->options->memo_path, strerror(errno));
 	return 0;
 }
 
@@ -293,7 +295,8 @@ static void flush_locked(struct memo *memo)
 		ssize_t wrote = write(memo->fd, memo->pending + at, memo->pending_used - at);
 
 		if (wrote <= 0) {
-			run_fail(memo->run, wrote ? errno : ENOSPC, "the memo cannot be written: %s", strerror(errno));
+			run_fail(memo->run, wrote ? errno : ENOSPC,
+				 "the list of files found equal cannot be written: %s", strerror(errno));
 			break;
 		}
 		at += (size_t)wrote;
@@ -338,7 +341,10 @@ int memo_flush(struct memo *memo)
 	}
 	if (run_failed(memo->run))
 		return -1;
-	return fdatasync(memo->fd) ? run_fail(memo->run, errno, "the memo cannot be kept: %s", strerror(errno)) : 0;
+	return fdatasync(memo->fd)
+		   ? run_fail(memo->run, errno, "the list of files found equal cannot be synced to its disk: %s",
+			      strerror(errno))
+		   : 0;
 }
 
 int memo_commit(struct memo *memo)
@@ -349,7 +355,8 @@ int memo_commit(struct memo *memo)
 	if (memo->fd < 0)
 		return 0;
 	if (path_of(memo, ".partial", from) || path_of(memo, "", to) || rename(from, to))
-		return run_fail(run, errno, "the memo %s cannot be kept: %s", run->options->memo_path, strerror(errno));
+		return run_fail(run, errno, "the list of files found equal (%s) cannot be saved: %s",
+				run->options->memo_path, strerror(errno));
 	return 0;
 }
 

@@ -25,7 +25,7 @@ void run_open(struct run *run, const struct checksum_options *options, struct ch
 	int code = -parts_open(&run->parts, options->root_fd);
 
 	if (code)
-		run_fail(run, code, "the directories cannot be opened: %s", strerror(code));
+		run_fail(run, code, "the replicated directories cannot be opened: %s", strerror(code));
 }
 
 void run_close(struct run *run)
@@ -61,7 +61,7 @@ int run_stopping(struct run *run)
 		return 1;
 	if (!__atomic_load_n(&run->progress->stop, __ATOMIC_RELAXED))
 		return 0;
-	run_fail(run, ECANCELED, "stopped by the caller");
+	run_fail(run, ECANCELED, "the comparison was cancelled");
 	return 1;
 }
 
@@ -83,7 +83,7 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 		wrote = writev(run->options->report_fd, parts, 2);
 	}
 	if (wrote != (ssize_t)(sizeof(head) + (size_t)length))
-		run_fail(run, wrote < 0 ? errno : ENOSPC, "the report cannot be written");
+		run_fail(run, wrote < 0 ? errno : ENOSPC, "the temporary file with the differences cannot be written");
 }
 
 // Whether `bytes` may pass now; then they are taken. The limiter may go into debt, so that even a large piece passes.

@@ -230,7 +230,7 @@ static int check_path(struct source *source, const char *path)
 
 	if (!excluded || !exclude_path(excluded, path))
 		return 0;
-	return run_fail(&source->run, EPROTO, "the target asked for %s, which is not replicated here", path);
+	return run_fail(&source->run, EPROTO, "the peer asked for %s, which is not replicated here", path);
 }
 
 static int take_request(struct source *source, struct frame *frame, struct request *request)
@@ -269,7 +269,7 @@ static int accept_request(struct source *source, struct frame *frame)
 	    take_request(source, frame, request)) {
 		free(request->digests);
 		free(request);
-		return run_fail(&source->run, EPROTO, "the target sent an invalid request");
+		return run_fail(&source->run, EPROTO, "the peer sent invalid data: a request that cannot be read");
 	}
 	if (pool_push(&source->servers, request)) {
 		free(request->digests);
@@ -309,7 +309,8 @@ static int start(struct source *source, struct frame *frame)
 	plan.believed_attempts = take_u8(&frame->body);
 	if (frame->body.bad || source->started || !plan.attempt || plan.attempt > ATTEMPTS_MAX ||
 	    plan.believed_attempts > ATTEMPTS_MAX)
-		return run_fail(&source->run, EPROTO, "the target sent an invalid START");
+		return run_fail(&source->run, EPROTO,
+				"the peer sent invalid data: settings of the comparison that cannot be read");
 	source->started = 1;
 	source->run.progress->phase = 1;
 	if (memo_begin(&source->memo, &plan, 1))
@@ -337,8 +338,9 @@ static int converse(struct source *source)
 		case FRAME_PROBE:
 			source->run.progress->phase = 2;
 			if (!source->started || accept_request(source, &frame))
-				return run_fail(&source->run, EPROTO,
-						"the target asked before the comparison had started");
+				return run_fail(
+				    &source->run, EPROTO,
+				    "the peer sent invalid data: a request before the comparison had started");
 			break;
 		case FRAME_COMMIT:
 			source->run.progress->phase = 3;
@@ -350,7 +352,8 @@ static int converse(struct source *source)
 			source->run.progress->phase = 4;
 			return 0;
 		default:
-			return run_fail(&source->run, EPROTO, "the target sent what only a source may send");
+			return run_fail(&source->run, EPROTO,
+					"the peer sent invalid data: a message that only the sending node may send");
 		}
 	}
 }
@@ -373,7 +376,7 @@ int checksum_run_source(const struct checksum_options *options, struct checksum_
 		if (channel_open(&source->channel, &source->run, 1, ids, theirs) == 0) {
 			if (pool_start(&source->walkers, threads, 0, 1, walk_one, source) ||
 			    pool_start(&source->servers, threads, 0, 0, serve, source))
-				run_fail(&source->run, EAGAIN, "no threads can be started");
+				run_fail(&source->run, EAGAIN, "threads cannot be started");
 			else
 				converse(source);
 		}

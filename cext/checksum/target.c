@@ -56,9 +56,10 @@ static int take_scan(struct target *target, struct reader *body)
 	struct scan_job *job;
 
 	if (take_folder(body, folder))
-		return run_fail(&target->run, EPROTO, "the source sent a path that leads nowhere below the directory");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: a path outside of the replicated directory");
 	if (target->run.options->excluded && exclude_path(target->run.options->excluded, folder))
-		return run_fail(&target->run, EPROTO, "the source sent %s, which is not replicated here", folder);
+		return run_fail(&target->run, EPROTO, "the peer sent %s, which is not replicated here", folder);
 	job = scan_job(folder);
 	if (!job)
 		return target_fail(target, ENOMEM, "reading", folder, "");
@@ -67,7 +68,8 @@ static int take_scan(struct target *target, struct reader *body)
 	job->flags = take_u8(body);
 	if (body->bad || target->scanned || pool_push(&target->scanners, job)) {
 		free(job);
-		return run_fail(&target->run, EPROTO, "the source described a directory at the wrong time");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: a directory's checksum at the wrong time");
 	}
 	return 0;
 }
@@ -79,7 +81,8 @@ static int take_trouble(struct target *target, struct reader *body)
 
 	if (take_folder(body, folder) || (take_string(body, name, sizeof(name)) && !name_is_good(name, strlen(name))) ||
 	    body->bad || finding != CHECKSUM_UNREADABLE)
-		return run_fail(&target->run, EPROTO, "the source sent an invalid TROUBLE");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: an error report that cannot be read");
 	run_report(&target->run, finding, (int)(code & 4095), folder, name);
 	return 0;
 }
@@ -91,7 +94,8 @@ static struct slot *slot_of(struct target *target, struct reader *body)
 
 	if (!body->bad && slot->busy && slot->number == number && __atomic_load_n(&slot->asked, __ATOMIC_ACQUIRE))
 		return slot;
-	run_fail(&target->run, EPROTO, "the source answered a request that this side did not make");
+	run_fail(&target->run, EPROTO,
+		 "the peer sent invalid data: an answer to a request that this node did not make");
 	return NULL;
 }
 
@@ -102,12 +106,14 @@ static int take_entries(struct target *target, struct slot *slot, struct reader 
 
 	while (!body->bad && body->at < body->end) {
 		if (take_entry(body, &wanted))
-			return run_fail(&target->run, EPROTO, "the source sent an invalid directory entry");
+			return run_fail(&target->run, EPROTO,
+					"the peer sent invalid data: a directory entry that cannot be read");
 		if (listing_entry(target, slot->listing, &wanted))
 			return -1;
 	}
 	if (body->bad)
-		return run_fail(&target->run, EPROTO, "the source sent an invalid list");
+		return run_fail(&target->run, EPROTO,
+				"the peer sent invalid data: a list of names that cannot be read");
 	if (!(flags & ENTRIES_LAST))
 		return 0;
 	struct listing *listing = slot->listing;
@@ -134,7 +140,7 @@ static int take_answer(struct target *target, struct frame *frame)
 		return contents_zeros(target, slot, &frame->body);
 	if (slot->job && frame->type == FRAME_SEGMENT_END)
 		return contents_end(target, slot, &frame->body);
-	return run_fail(&target->run, EPROTO, "the source answered something else than it was asked");
+	return run_fail(&target->run, EPROTO, "the peer sent invalid data: an answer that does not fit the request");
 }
 
 static int take_frame(struct target *target)
@@ -178,7 +184,7 @@ static int make_plan(struct target *target, const struct digest theirs[2], struc
 	memset(plan, 0, sizeof(*plan));
 	plan->attempt = 1;
 	if (target->writes && getrandom(&plan->id, sizeof(plan->id), 0) != sizeof(plan->id))
-		return run_fail(&target->run, errno, "no random numbers: %s", strerror(errno));
+		return run_fail(&target->run, errno, "the kernel gives no random numbers: %s", strerror(errno));
 	if (o->resume && same_id(memo->partial.id, theirs)) {
 		believed = &memo->partial;
 		if (digest_same(believed->id, theirs[1]) && believed->attempts < ATTEMPTS_MAX && target->writes) {
@@ -333,7 +339,7 @@ static int make_durable(struct target *target)
 	int code = -parts_sync(&run->parts);
 
 	if (code)
-		return target_fail(target, code, "writing back", "", "");
+		return target_fail(target, code, "syncing", "", "");
 	if (run->progress->errors)
 		return 0;
 	if (channel_send(&target->channel, FRAME_COMMIT, NULL) || memo_flush(&target->memo))
@@ -353,7 +359,7 @@ static int carry_out(struct target *target, const struct digest theirs[2])
 
 	if (scratch_make(&target->scratch) || pool_start(&target->scanners, threads, 256, 0, scan_one, target) ||
 	    pool_start(&target->hashers, threads, 0, 0, hash_segment, target))
-		return run_fail(&target->run, EAGAIN, "no threads can be started");
+		return run_fail(&target->run, EAGAIN, "threads cannot be started");
 	if (compare_folders(target, theirs) || reconcile_folders(target))
 		return -1;
 	if (o->mode == CHECKSUM_DIFF && o->probe_bytes && probe(target))

@@ -27,7 +27,7 @@ static int own_namespace(struct composing *all)
 {
 	int error = leave_mount_namespace();
 
-	all->doing = error ? "making a mount namespace" : "mounting a root for the directories";
+	all->doing = error ? "making a mount namespace" : "mounting a tmpfs to join the directories in";
 	if (error)
 		return error;
 	return mount("farmd", PLACE, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, "mode=700,size=64k") ? -errno : 0;
@@ -37,7 +37,7 @@ static int put(struct composing *all, int number)
 {
 	char at[sizeof(PLACE) + PART_NAME_BYTES + 1];
 
-	all->doing = "putting a directory into the root";
+	all->doing = "mounting a directory in the tmpfs that joins them";
 	snprintf(at, sizeof(at), PLACE "/%s", all->names[number]);
 	return mkdir(at, 0700) ? -errno : put_mount(all->mounts[number], at);
 }
@@ -47,7 +47,7 @@ static int take_root(struct composing *all)
 	// Both nodes compare this root like any directory, so its times must be equal on both: they are fixed.
 	struct timespec times[2] = {{0, 0}, {0, 0}};
 
-	all->doing = "taking the root";
+	all->doing = "opening the tmpfs that joins the directories";
 	if (utimensat(AT_FDCWD, PLACE, times, 0))
 		return -errno;
 	return copy_mount(AT_FDCWD, PLACE, AT_RECURSIVE, MOUNT_ATTR_RDONLY);
@@ -66,7 +66,7 @@ static void *compose(void *context)
 
 int mirror_compose(const char *const *names, const int *directories, int count, char *error, int error_size)
 {
-	struct composing all = {.names = names, .doing = "copying the mount of a directory"};
+	struct composing all = {.names = names, .doing = "making a bind mount of a directory"};
 	pthread_t thread;
 
 	for (; all.count < count && all.count < PARTS_MAX && all.result >= 0; all.count += all.result >= 0)

@@ -216,11 +216,11 @@ static int new_root(const char *readable)
 
 int mirror_confine(const struct confine_config *config, char *error, int error_size)
 {
-	const char *doing = "giving up inherited files";
+	const char *doing = "closing inherited files";
 	int code = give_up_files(config);
 
 	if (!code) {
-		doing = "copying the mount of the directory";
+		doing = "making a bind mount of the replicated directory";
 		// A root over several directories already consists of such copies.
 		code = has_parts(config->root) ? 0 : replace_with_copy(config->root);
 	}
@@ -231,7 +231,7 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 		code = leave_mount_namespace();
 	}
 	if (!code) {
-		doing = "making a root of its own";
+		doing = "changing to its own root file system";
 		code = new_root(config->readable);
 	}
 	if (!code) {
@@ -239,7 +239,7 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 		code = drop_capabilities();
 	}
 	if (!code) {
-		doing = "installing the filter of system calls";
+		doing = "installing the seccomp filter";
 		code = filter_calls(config->root);
 	}
 	if (code)

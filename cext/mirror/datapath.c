@@ -93,8 +93,8 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 	if (!code) {
 		code = inodes_start(fs);
 		if (code)
-			snprintf(error, (size_t)error_size, "the directory's file system has no file handles: %s",
-				 strerror(-code));
+			snprintf(error, (size_t)error_size,
+				 "the directory's file system does not support file handles: %s", strerror(-code));
 	}
 	if (!code)
 		code = device_mount(fs, error, error_size);

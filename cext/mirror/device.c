@@ -83,20 +83,22 @@ int device_mount(struct mirror *fs, char *error, int error_size)
 
 	fs->device = open("/dev/fuse", O_RDWR | O_CLOEXEC);
 	if (fs->device < 0 || !buffer) {
-		snprintf(error, (size_t)error_size, "/dev/fuse cannot be opened");
-		return -errno;
+		code = -errno;
+		snprintf(error, (size_t)error_size, "/dev/fuse cannot be opened: %s", strerror(-code));
+		return code;
 	}
 	snprintf(options, sizeof(options), "fd=%d,rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other",
 		 fs->device);
 	if (mount("farmd-mirror", fs->mount_point, "fuse.farmd-mirror", 0, options)) {
 		code = -errno;
-		snprintf(error, (size_t)error_size, "the mount was refused: %s", strerror(-code));
+		snprintf(error, (size_t)error_size, "the kernel refused the FUSE mount: %s", strerror(-code));
 		return code;
 	}
 	fs->mount_id = mount_at(fs->mount_point);
 	code = shake_hands(fs, buffer);
 	if (code) {
-		snprintf(error, (size_t)error_size, "the kernel's FUSE does not fit: %s", strerror(-code));
+		snprintf(error, (size_t)error_size,
+			 "the kernel's FUSE is older than protocol 7.33, or did not start: %s", strerror(-code));
 		device_unmount(fs, MNT_DETACH);
 	}
 	return code;

@@ -118,7 +118,9 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 		stream_change(fs, &change);
 	} else if (!has_failed) {
 		HOLD_LOCK(&fs->stream_lock);
-		peer_lost(fs, EIO, "a failed write could not be taken back at the peer");
+		peer_lost(
+		    fs, EIO,
+		    "a write failed on this node and could not be undone on the peer, so the peer needs a resync");
 	}
 }
 

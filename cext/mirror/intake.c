@@ -22,6 +22,15 @@ int receiver_fail(struct receiver *receiver, int code, const char *why)
 	return -code;
 }
 
+// `wrong` is a text of wire_check() or wire_check_payload().
+static int refuse_frame(struct receiver *receiver, const char *wrong)
+{
+	char why[160];
+
+	snprintf(why, sizeof(why), "this node refused damaged or invalid data from the primary (%s)", wrong);
+	return receiver_fail(receiver, EBADMSG, why);
+}
+
 static int acknowledge(struct receiver *receiver, struct intake *intake)
 {
 	intake->ack_wanted = false;
@@ -76,14 +85,14 @@ static int apply_one(struct receiver *receiver, struct intake *intake, const str
 	int error;
 
 	if (wrong)
-		return receiver_fail(receiver, EBADMSG, wrong);
+		return refuse_frame(receiver, wrong);
 	error = apply_when_room(receiver, intake, frame, payload);
 	if (error == -EIO)
 		distrust_copy(receiver);
 	if (error) {
 		acknowledge(receiver, intake);
 		send_ack(receiver, ACK_ERROR, frame->seq, frame->op, -error);
-		snprintf(why, sizeof(why), "%s failed: %s", wire_op_name(frame->op), strerror(-error));
+		snprintf(why, sizeof(why), "this node could not %s: %s", wire_op_text(frame->op), strerror(-error));
 		return receiver_fail(receiver, -error, why);
 	}
 	receiver->result->seq = frame->seq;
@@ -102,7 +111,7 @@ static int apply_all(struct receiver *receiver, struct intake *intake)
 		memcpy(&frame, intake->buffer + intake->start, sizeof(frame));
 		wrong = wire_check(&frame, receiver->result->seq + 1, receiver->config->epoch);
 		if (wrong)
-			return receiver_fail(receiver, EBADMSG, wrong);
+			return refuse_frame(receiver, wrong);
 		if (intake->end - intake->start < sizeof(frame) + frame.size)
 			break;
 		error = apply_one(receiver, intake, &frame, intake->buffer + intake->start + sizeof(frame));
@@ -154,7 +163,8 @@ static int take_in(struct receiver *receiver, struct intake *intake)
 	if (got == 0)
 		return intake->start == intake->end
 			   ? 0
-			   : receiver_fail(receiver, EBADMSG, "the stream ends inside a frame");
+			   : receiver_fail(receiver, EBADMSG,
+					   "the connection to the primary ended in the middle of a change");
 	intake->end += (size_t)got;
 	return apply_all(receiver, intake) ? -1 : 1;
 }

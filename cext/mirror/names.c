@@ -89,7 +89,7 @@ static void drop_peer(struct mirror *fs, int code)
 	if (code == EIO)
 		return;
 	HOLD_LOCK(&fs->stream_lock);
-	peer_lost(fs, code, "a new file could not be sent to the peer");
+	peer_lost(fs, code, "a new file could not be sent to the peer, so the peer needs a resync");
 }
 
 static int make_inode(struct worker *worker, struct making *making, struct op *op)

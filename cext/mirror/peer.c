@@ -135,10 +135,10 @@ static void take_alive(struct mirror *fs, int code)
 
 static void take_ack(struct mirror *fs, const struct ack *ack, struct pending ***done)
 {
-	char why[96];
+	char why[160];
 
 	if (ack->magic != ACK_MAGIC || ack->sum != wire_ack_sum(fs->stream_id, ack) || ack->seq > fs->seq) {
-		peer_lost(fs, EPROTO, "the peer sent something that is no acknowledgement of ours");
+		peer_lost(fs, EPROTO, "the peer sent a damaged or invalid acknowledgement");
 		return;
 	}
 	fs->heard_ns = steady_ns();
@@ -156,7 +156,7 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 		take_alive(fs, ack->code);
 		return;
 	default:
-		snprintf(why, sizeof(why), "the peer could not %s: %s", wire_op_name(ack->op), strerror(ack->code));
+		snprintf(why, sizeof(why), "the peer could not %s: %s", wire_op_text(ack->op), strerror(ack->code));
 		peer_lost(fs, ack->code, why);
 	}
 }

@@ -6,6 +6,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -28,10 +29,14 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 		error = fids_start(&receiver);
 	if (!error)
 		error = threads_start(&receiver);
-	if (error)
-		receiver_fail(&receiver, -error, "the receiver cannot start");
-	else
+	if (error) {
+		char why[160];
+
+		snprintf(why, sizeof(why), "this node cannot begin to receive changes: %s", strerror(-error));
+		receiver_fail(&receiver, -error, why);
+	} else {
 		threads_run(&receiver);
+	}
 	inode_act_as(0, 0, 022);
 	if (receiver.helper_count)
 		threads_end(&receiver);

@@ -60,7 +60,7 @@ static void queue_rest(struct mirror *fs, const struct iovec *parts, int count, 
 	char *at = queue_room(fs, total - sent);
 
 	if (!at) {
-		peer_lost(fs, ENOMEM, "no memory for the replication queue");
+		peer_lost(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
 		return;
 	}
 	for (int i = 0; i < count; i++) {
@@ -164,7 +164,7 @@ static void expect_ack(struct mirror *fs, const struct change *change, uint32_t 
 	struct pending *pending = waits ? &change->op->pending : malloc(sizeof(*pending));
 
 	if (!pending) {
-		peer_lost(fs, ENOMEM, "no memory for the replication queue");
+		peer_lost(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
 		return;
 	}
 	*pending = (struct pending){.seq = fs->seq, .bytes = bytes};
@@ -273,7 +273,9 @@ static bool reachable(struct mirror *fs, struct inode *inode)
 {
 	stream_bind(fs, inode);
 	if (fs->state == MIRROR_PAIRED && !is_known(fs, inode) && handle_has_names(&fs->parts, &inode->handle))
-		peer_lost(fs, EBADSLT, "a file has changed whose name is not known");
+		peer_lost(fs, EBADSLT,
+			  "a program changed a hard-linked file whose path the mirror does not know, so the peer needs "
+			  "a resync");
 	return fs->state == MIRROR_PAIRED && is_known(fs, inode);
 }
 
@@ -285,7 +287,9 @@ static void send_change(struct mirror *fs, struct change *change)
 	if (!reachable(fs, change->inode))
 		return;
 	if (change->other && !change->makes && !reachable(fs, change->other)) {
-		peer_lost(fs, EBADSLT, "a change used a file that the peer does not have");
+		peer_lost(fs, EBADSLT,
+			  "a program used a file that the peer does not have for a link, rename or copy, so the peer "
+			  "needs a resync");
 		return;
 	}
 	change->frame.fid = change->inode->fid;

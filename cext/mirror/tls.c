@@ -40,12 +40,12 @@ static SSL_CTX *context_of(const struct mirror_tls_config *config, char *error, 
 	if (!context || !SSL_CTX_set_min_proto_version(context, TLS1_3_VERSION)) {
 		describe_failure(error, size, "TLS 1.3 is not available");
 	} else if (SSL_CTX_use_certificate_chain_file(context, config->certificate) != 1) {
-		describe_failure(error, size, "the certificate cannot be used");
+		describe_failure(error, size, "this node's certificate (node.pem) cannot be used");
 	} else if (SSL_CTX_use_PrivateKey_file(context, config->key, SSL_FILETYPE_PEM) != 1 ||
 		   SSL_CTX_check_private_key(context) != 1) {
-		describe_failure(error, size, "the private key cannot be used");
+		describe_failure(error, size, "this node's private key (node.key) cannot be used");
 	} else if (SSL_CTX_load_verify_locations(context, config->authority, NULL) != 1) {
-		describe_failure(error, size, "the mirror's authority cannot be read");
+		describe_failure(error, size, "the certificate of the mirror's authority (ca.pem) cannot be read");
 	} else {
 		SSL_CTX_set_verify(context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
 		SSL_CTX_set_ciphersuites(context, "TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256");
@@ -71,7 +71,7 @@ static int shake_hands(struct mirror_tls *tls, const struct mirror_tls_config *c
 		if (done == 1)
 			return 0;
 		if (why != SSL_ERROR_WANT_READ && why != SSL_ERROR_WANT_WRITE) {
-			describe_failure(error, size, "the peer did not pass the TLS handshake");
+			describe_failure(error, size, "the TLS handshake with the peer failed");
 			return -EPROTO;
 		}
 		if (now >= end || poll(&waiting, 1, (int)((end - now) / 1000000)) == 0) {

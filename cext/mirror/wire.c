@@ -34,17 +34,17 @@ static int op_has_name(int op)
 const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch)
 {
 	if (frame->magic != WIRE_MAGIC)
-		return "this is not a replication frame";
+		return "it is not a mirror's stream of changes";
 	if (frame->op < WIRE_PING || frame->op >= WIRE_OPS)
-		return "an operation that this version does not know";
+		return "an operation that this version of farmd does not know";
 	if (frame->size > WIRE_PAYLOAD)
-		return "a frame longer than any that we send";
+		return "a change is longer than allowed";
 	if ((uint64_t)frame->name_len + frame->second_len > frame->size)
-		return "names longer than their frame";
+		return "a file name is longer than the change that carries it";
 	if (frame->epoch != epoch)
-		return "a frame of another epoch";
+		return "it belongs to another generation";
 	if (frame->seq != seq)
-		return "a frame is missing or came twice";
+		return "a change is missing or came twice";
 	return NULL;
 }
 
@@ -53,29 +53,44 @@ const char *wire_check_payload(const struct frame *frame, const char *payload, u
 	uint64_t hash = wire_hash(stream_id, payload, frame->size);
 
 	if (frame->sum != wire_frame_sum(stream_id, frame, hash))
-		return "a frame's checksum is wrong";
+		return "its checksum is wrong";
 	if (op_has_name(frame->op) && !name_is_good(payload, frame->name_len))
-		return "a name that no directory can hold";
+		return "an invalid file name";
 	if (frame->op == WIRE_RENAME && !name_is_good(payload + frame->name_len, frame->second_len))
-		return "a new name that no directory can hold";
+		return "an invalid new name in a rename";
 	if ((frame->op == WIRE_SETXATTR || frame->op == WIRE_DELXATTR || frame->op == WIRE_SYMLINK) &&
 	    memchr(payload, 0, (size_t)frame->name_len + frame->second_len))
-		return "a NUL in a text";
+		return "a zero byte in a symbolic link or in an attribute's name";
 	return NULL;
 }
 
-const char *wire_op_name(int op)
+const char *wire_op_text(int op)
 {
 	static const char *const names[WIRE_OPS] = {
-	    [WIRE_PING] = "ping",	[WIRE_BIND] = "bind",	      [WIRE_UNBIND] = "unbind",
-	    [WIRE_CREATE] = "create",	[WIRE_MKDIR] = "mkdir",	      [WIRE_MKNOD] = "mknod",
-	    [WIRE_SYMLINK] = "symlink", [WIRE_TMPFILE] = "tmpfile",   [WIRE_LINK] = "link",
-	    [WIRE_UNLINK] = "unlink",	[WIRE_RMDIR] = "rmdir",	      [WIRE_RENAME] = "rename",
-	    [WIRE_WRITE] = "write",	[WIRE_TRUNCATE] = "truncate", [WIRE_ALLOCATE] = "fallocate",
-	    [WIRE_COPY] = "copy",	[WIRE_MODE] = "chmod",	      [WIRE_OWNER] = "chown",
-	    [WIRE_TIMES] = "times",	[WIRE_SETXATTR] = "setxattr", [WIRE_DELXATTR] = "removexattr",
-	    [WIRE_SYNC] = "fsync",	[WIRE_SYNCFS] = "syncfs",
+	    [WIRE_PING] = "answer a ping",
+	    [WIRE_BIND] = "find a file that has changed",
+	    [WIRE_UNBIND] = "forget a file",
+	    [WIRE_CREATE] = "create a file",
+	    [WIRE_MKDIR] = "create a directory",
+	    [WIRE_MKNOD] = "create a special file",
+	    [WIRE_SYMLINK] = "create a symbolic link",
+	    [WIRE_TMPFILE] = "create a temporary file",
+	    [WIRE_LINK] = "create a hard link",
+	    [WIRE_UNLINK] = "remove a file",
+	    [WIRE_RMDIR] = "remove a directory",
+	    [WIRE_RENAME] = "rename a file",
+	    [WIRE_WRITE] = "write to a file",
+	    [WIRE_TRUNCATE] = "change the size of a file",
+	    [WIRE_ALLOCATE] = "allocate or free space in a file",
+	    [WIRE_COPY] = "copy data between files",
+	    [WIRE_MODE] = "change the mode of a file",
+	    [WIRE_OWNER] = "change the owner of a file",
+	    [WIRE_TIMES] = "set the times of a file",
+	    [WIRE_SETXATTR] = "set an extended attribute",
+	    [WIRE_DELXATTR] = "remove an extended attribute",
+	    [WIRE_SYNC] = "sync a file to its disk",
+	    [WIRE_SYNCFS] = "sync its file system",
 	};
 
-	return op > 0 && op < WIRE_OPS && names[op] ? names[op] : "?";
+	return op > 0 && op < WIRE_OPS && names[op] ? names[op] : "apply a change";
 }

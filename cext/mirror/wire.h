@@ -110,6 +110,6 @@ uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack);
 const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch);
 // NULL, or what is wrong with the payload, or with the checksum of both.
 const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t stream_id);
-const char *wire_op_name(int op);
+const char *wire_op_text(int op); // for people; it fits behind "could not"
 
 #endif

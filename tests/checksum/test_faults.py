@@ -67,7 +67,7 @@ def test_what_an_interrupted_run_verified_is_not_read_again(tmp_path: Path) -> N
         thread.start()
         watcher.start()
         with ours, theirs:
-            with pytest.raises(FarmError, match="stopped by the caller"):
+            with pytest.raises(FarmError, match="the comparison was cancelled"):
                 stopped.target(ours.fileno(), ours.fileno())
             watcher.join()
             thread.join()
@@ -151,7 +151,7 @@ def test_the_reason_follows_frames_that_still_wait(pair: tuple[Path, Path]) -> N
     ours, theirs = socket.socketpair()
 
     def give() -> None:
-        with pytest.raises(FarmError, match="stopped by the caller"):
+        with pytest.raises(FarmError, match="the comparison was cancelled"):
             giving.source(theirs.fileno(), theirs.fileno())
 
     def stop() -> None:
@@ -163,7 +163,7 @@ def test_the_reason_follows_frames_that_still_wait(pair: tuple[Path, Path]) -> N
     with ours, theirs:
         for thread in threads:
             thread.start()
-        with pytest.raises(FarmError, match="gave up: stopped by the caller"):
+        with pytest.raises(FarmError, match="the peer has stopped: the comparison was cancelled"):
             taking.target(ours.fileno(), ours.fileno())
         for thread in threads:
             thread.join()

@@ -106,7 +106,7 @@ def test_a_target_gets_nothing_that_is_not_replicated(
     said, complaints = source.communicate(timeout=60)
     _, others = spy.communicate(timeout=60)
     assert (complaints, others, spy.returncode) == ("", "", 0)
-    assert said == f"71 the target asked for {path}, which is not replicated here\n"
+    assert said == f"71 the peer asked for {path}, which is not replicated here\n"
 
 
 def test_a_symlink_from_the_source_is_never_followed(tmp_path: Path) -> None:

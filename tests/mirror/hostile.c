@@ -172,19 +172,19 @@ static void symlinks(int root)
 	expect("create below a symlink", root, ENOTDIR, "create");
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 1, .other = 2}, "out", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 2, .other = 3}, "victim", 0, 0, 0);
-	expect("bind below a symlink", root, ENOTDIR, "bind");
+	expect("bind below a symlink", root, ENOTDIR, "find a file");
 	add(&stream, (struct frame){.op = WIRE_SYMLINK, .fid = 1, .other = 2}, "file", "../victim", 0, 0);
 	add(&stream, (struct frame){.op = WIRE_WRITE, .fid = 2}, 0, 0, "hacked", 6);
 	expect("write through a symlink", root, EINVAL, "write");
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 1, .other = 2}, "file", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_MODE, .fid = 2, .mode = 0777}, 0, 0, 0, 0);
-	expect("chmod of a symlink", root, EOPNOTSUPP, "chmod");
+	expect("chmod of a symlink", root, EOPNOTSUPP, "change the mode");
 	add(&stream, (struct frame){.op = WIRE_MKDIR, .fid = 1, .other = 2, .mode = 0755}, "dir", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_SYMLINK, .fid = 1, .other = 3}, "swap", "..", 0, 0);
 	add(&stream, (struct frame){.op = WIRE_RENAME, .fid = 1, .other = 1, .mode = 2}, "dir", "swap", 0, 0);
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 1, .other = 4}, "dir", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_UNLINK, .fid = 4}, "victim", 0, 0, 0);
-	expect("a directory swapped for a symlink", root, ENOTDIR, "unlink");
+	expect("a directory swapped for a symlink", root, ENOTDIR, "remove a file");
 }
 
 static void devices(int root)
@@ -203,12 +203,12 @@ static void exclusions(int root)
 	if (mkdirat(root, "private", 0700) || mkdirat(root, "keep", 0700) || mkdirat(root, "keep/secret", 0700))
 		abort();
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 1, .other = 2}, "private", 0, 0, 0);
-	expect("bind what is excluded", root, EPERM, "bind");
+	expect("bind what is excluded", root, EPERM, "find a file");
 	add(&stream, (struct frame){.op = WIRE_RMDIR, .fid = 1}, "private", 0, 0, 0);
-	expect("remove what is excluded", root, EPERM, "rmdir");
+	expect("remove what is excluded", root, EPERM, "remove a directory");
 	add(&stream, (struct frame){.op = WIRE_BIND, .fid = 1, .other = 2}, "keep", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_RMDIR, .fid = 2}, "secret", 0, 0, 0);
-	expect("remove what is excluded by its path", root, EPERM, "rmdir");
+	expect("remove what is excluded by its path", root, EPERM, "remove a directory");
 	add(&stream, (struct frame){.op = WIRE_RENAME, .fid = 1, .other = 1}, "keep", "open", 0, 0);
 	expect("move what holds excluded things", root, EPERM, "rename");
 	add(&stream, make, "new", 0, 0, 0);
@@ -226,7 +226,7 @@ static void frames(int root)
 
 	add(&stream, (struct frame){.op = WIRE_CREATE, .fid = 1, .other = 2, .mode = 0644}, "cut", 0, 0, 0);
 	stream.size -= 2;
-	expect("cut short", root, EBADMSG, "inside a frame");
+	expect("cut short", root, EBADMSG, "in the middle of a change");
 	add(&stream, (struct frame){.op = WIRE_PING}, 0, 0, 0, 0)->sum ^= 1;
 	expect("wrong sum", root, EBADMSG, "checksum");
 	add(&stream, (struct frame){.op = WIRE_WRITE, .fid = 1}, 0, 0, "data", 4);
@@ -238,7 +238,7 @@ static void frames(int root)
 	frame->name_len = frame->second_len = UINT32_MAX;
 	expect("names beyond the frame", root, EBADMSG, "longer");
 	add(&stream, (struct frame){.op = WIRE_PING}, 0, 0, 0, 0)->epoch++;
-	expect("another epoch", root, EBADMSG, "epoch");
+	expect("another epoch", root, EBADMSG, "generation");
 	stream.seq = 5;
 	add(&stream, (struct frame){.op = WIRE_PING}, 0, 0, 0, 0);
 	expect("a gap", root, EBADMSG, "missing");
@@ -248,7 +248,7 @@ static void frames(int root)
 	expect("unknown inode", root, EBADR, "write");
 	memset(stream.bytes, 'x', 500);
 	stream.size = 500;
-	expect("noise", root, EBADMSG, "not a replication frame");
+	expect("noise", root, EBADMSG, "not a mirror's stream");
 	add(&stream, (struct frame){.op = WIRE_CREATE, .fid = 1, .other = 2, .mode = 0644}, "good", 0, 0, 0);
 	add(&stream, (struct frame){.op = WIRE_WRITE, .fid = 2}, 0, 0, "good", 4);
 	add(&stream, (struct frame){.op = WIRE_SYNC, .fid = 2}, 0, 0, 0, 0);

@@ -141,7 +141,7 @@ _NEXT_STEPS = {
     errno.ENOSPC: "Free space there, then run it again: what was copied is kept",
     errno.EDQUOT: "Raise the quota, then run it again: what was copied is kept",
     errno.ECANCELED: "Run it again: what was copied is kept",
-    errno.EPROTO: "Nothing of that frame was used; see that both ends run the same farmd, then run it again",
+    errno.EPROTO: "None of the invalid data was used; see that both nodes run the same farmd, then run it again",
 }
 
 
