@@ -15,7 +15,7 @@ struct mapping {
 	const unsigned char *data; // NULL: nothing is mapped here. find() in mapping.c says what it pairs with
 	size_t length;
 	volatile sig_atomic_t lost; // set by the handler for SIGBUS, in the thread that reads the mapping
-	int taken; // a thread uses this slot. The store of 0 pairs with the exchange by which the next thread takes it
+	int taken;		    // a thread uses this place in the table; mapping.c says what it pairs with
 };
 
 // Installs the handler for SIGBUS, once. The handler passes faults outside of these mappings on to the previous

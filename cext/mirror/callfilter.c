@@ -250,8 +250,8 @@ static void by_list(struct program *program, int call, int number, const uint32_
 }
 
 // A handle opens any file of the file system that a descriptor is on. So only the copy's descriptors may be used: the
-// receiver's folder and /usr are mostly on the server's root file system. Their numbers cannot come to mean anything
-// else, because they cannot be closed, and dup2(), dup3() and close_range() are not allowed.
+// receiver's folder and /usr are usually on the server's root file system. The process cannot put another file behind
+// the numbers of the copy's descriptors: it may not close them, and may not call dup2(), dup3() or close_range().
 static void limit_handles(struct program *program, const struct parts *copy)
 {
 	uint32_t fds[1 + PARTS_MAX];

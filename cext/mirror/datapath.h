@@ -166,7 +166,7 @@ struct mirror {
 	struct inode *times;	       // whose modification times must be sent
 	uint64_t report_round;	       // rises whenever the data path must report all extents again (dirty.c)
 	struct inode **names;	       // hash table for tree_find
-	struct mirror_stats stats;     // `requests` grows without the lock
+	struct mirror_stats stats;     // `requests` grows atomically, without the lock, and orders nothing
 
 	struct event_ring events;
 };

@@ -16,7 +16,7 @@ from farmd.mirror.protocol.arbiter import (
     RegisterAnswer,
     decide,
     decide_by_operator,
-    followed,
+    own_register_after,
 )
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
@@ -669,8 +669,8 @@ def test_the_operators_register_moves_for_a_lost_peer_and_for_orders_only() -> N
     assert decide_by_operator(register, Claim(G1, G2, ClaimReason.ALONE), ONE, ordered=False).granted
     assert not decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=False).granted
     assert decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=True).granted
-    assert followed(register, G2, TWO).generation == G2
-    assert followed(Register(G2, ONE, 2), G1, TWO).generation == G2
+    assert own_register_after(register, G2, TWO).generation == G2
+    assert own_register_after(Register(G2, ONE, 2), G1, TWO).generation == G2
 
 
 def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:

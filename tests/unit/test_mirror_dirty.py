@@ -48,7 +48,7 @@ def names(bitmap: Bitmap, extent: Extent, mask: int) -> bool:
     if extent.kind is not ExtentKind.NAMES and Extent(ExtentKind.WHOLE, extent.handle) in bitmap.marks:
         return True
     mark = bitmap.marks.get(extent)
-    return mark is not None and mask & ~(extent.full if mark.compare else mark.mask) == 0
+    return mark is not None and mask & ~(extent.full_mask if mark.compare else mark.mask) == 0
 
 
 class DataPath:
@@ -205,7 +205,7 @@ def test_what_a_crash_left_is_suspect_and_exact_blocks_are_not() -> None:
     log = ActivityLog(Bounds(), bitmap)
     batch = log.take()
     assert batch.fine == {LARGE[0]: 0b101}
-    assert batch.suspect == {LARGE[1]: LARGE[1].full, folder.extent: 1}
+    assert batch.suspect == {LARGE[1]: LARGE[1].full_mask, folder.extent: 1}
     assert batch.last_seen == {b"large-0": (FOLDERS[0], b"data")}
 
 

@@ -129,7 +129,7 @@ EXTENTS = st.builds(
 def marks(draw: st.DrawFn) -> Line:
     extent = draw(EXTENTS)
     hot = draw(st.booleans())
-    return Mark(extent, extent.full if hot else draw(st.integers(0, extent.full)), hot)
+    return Mark(extent, extent.full_mask if hot else draw(st.integers(0, extent.full_mask)), hot)
 
 
 LINES = st.lists(marks() | st.builds(EverythingMark, st.booleans()), max_size=40)

@@ -11,7 +11,8 @@ change back until the event that announces it is durable (`cext/mirror/dirty.c`)
 - *Fine* events say exactly what changes while the peer is away. They stay in memory until `cool` writes them to the
   journal and removes the hot marks.
 - Differences leave the log when both disks have them: by `checkpointed`, or by `sent` in a resync.
-- At `Bounds.extents` extents the log says "everything": one line, and the next resync compares all of both copies.
+- If the log has too many extents (`Bounds`), it replaces them by one line that says "everything". The next resync then
+  compares all of both copies.
 """
 
 from __future__ import annotations
@@ -63,10 +64,12 @@ EXTENT_TRANSITIONS: Transitions = {
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Limits of the log. At `extents` extents it says "everything". `hot`: see `has_many_hot_extents`."""
+    """Limits of the log."""
 
     extents: int = 131_072
+    """With this many extents the log says "everything" instead."""
     hot: int = 1024
+    """The log should have fewer hot extents than this: see `has_many_hot_extents`."""
 
 
 class JournalWriter(Protocol):
@@ -108,14 +111,16 @@ class ActivityLog:
         """Begin with an empty log, or with the `bitmap` that the journal holds from an earlier run."""
         self._bounds = bounds
         self._paired = False
+        """The peer is attached, and gets every change."""
         self._logs_unsynced = False
+        """See `log_unsynced`."""
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
         """A checkpoint must cover this event before the log stops saying "everything". None: it does not say so."""
         self._fine: dict[Extent, int] = {}
         self._suspect: dict[Extent, int] = {}
-        """As in `Batch`."""
+        """`_fine` and `_suspect` are as in `Batch`."""
         self._hot: set[Extent] = set()
         self._last_event: dict[Extent, int] = {}
         """All extents in the log, with the last event that named each."""
@@ -141,7 +146,7 @@ class ActivityLog:
         for mark in bitmap.marks.values():
             # Only blocks that the journal names exactly are known to differ. Everything else must be compared.
             known = mark.extent.kind is ExtentKind.DATA and not mark.compare
-            (self._fine if known else self._suspect)[mark.extent] = mark.mask if known else mark.extent.full
+            (self._fine if known else self._suspect)[mark.extent] = mark.mask if known else mark.extent.full_mask
             self._last_event[mark.extent] = 0
 
     # ---- events ----
@@ -187,7 +192,7 @@ class ActivityLog:
         self._paired = False
         self.give_back()
         for extent in self._hot:
-            self._suspect[extent] = extent.full
+            self._suspect[extent] = extent.full_mask
 
     def checkpointed(self, number: int) -> None:
         """A checkpoint ended: both disks have every change that the events up to `number` announced."""
@@ -202,7 +207,7 @@ class ActivityLog:
     def log_unsynced(self) -> None:
         """Let the journal say "everything" until `received_is_synced`.
 
-        This node has not synced what it received as secondary, and a power loss could take that.
+        This node has not synced the data that it received as secondary, so it could lose them in a power cut.
         """
         self._logs_unsynced = True
         self.wants_dump = True
@@ -295,7 +300,7 @@ class ActivityLog:
         return len(self._hot)
 
     @property
-    def quiet(self) -> bool:
+    def is_quiet(self) -> bool:
         """The journal has all fine events, and no extent waits for a checkpoint."""
         return not self._unlogged and not (self._paired and (self._last_event or self.everything))
 

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Extents: the parts of a directory tree in which the two copies of a mirror may differ.
 
+The activity log keeps one entry for each extent, as DRBD's does. But DRBD's extents are parts of a disk, and these are
+parts of files, or names in a directory: see `ExtentKind`.
+
 An extent names its file or directory by file handle, so it stays valid after a rename. A `DATA` extent is 16 MiB of a
 file: 256 blocks of 64 KiB, one bit each. Every other extent has one bit. The *bitmap* has the bits of all extents. If
 there are too many, it says "everything" instead: a resync then compares more than it must, but misses nothing.
@@ -44,12 +47,12 @@ class Extent(NamedTuple):
     number: int = 0
 
     @property
-    def full(self) -> int:
+    def full_mask(self) -> int:
         """The mask with the bits of all blocks set."""
         return (1 << BLOCKS_PER_EXTENT) - 1 if self.kind is ExtentKind.DATA else 1
 
     @property
-    def named(self) -> tuple[bytes, bytes]:
+    def parent_and_name(self) -> tuple[bytes, bytes]:
         """Only for a NAME: the directory's handle, and the name in it."""
         end = 1 + self.handle[0]
         return self.handle[1:end], self.handle[end:]

@@ -25,8 +25,8 @@ class Unfindable(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """An inode, open as O_PATH; close `fd`."""
+class FoundInode:
+    """An inode and its path. `fd` is open as O_PATH, and the caller closes it."""
 
     path: bytes
     fd: int
@@ -53,14 +53,14 @@ class InodePaths:
         paths, folders = set[bytes](), set[bytes]()
         for extent in extents:
             if extent.kind is ExtentKind.NAME:
-                parent, name = extent.named
+                parent, name = extent.parent_and_name
                 if (folder := self.folder(parent)) is not None:
                     paths.add(join(folder, name))
             elif extent.kind is ExtentKind.NAMES and (folder := self.folder(extent.handle)) is not None:
                 folders.add(folder)
         return paths, folders
 
-    def inode(self, handle: bytes) -> Found | None:
+    def inode(self, handle: bytes) -> FoundInode | None:
         """Open the inode and find its path; None if it is gone. Raises Unfindable."""
         if (fd := _open(self._root, handle)) is None:
             return None
@@ -69,12 +69,12 @@ class InodePaths:
             if st.st_nlink == 0:
                 os.close(fd)
                 return None
-            return Found(self._path(handle, fd, st), fd, st)
+            return FoundInode(self._path(handle, fd, st), fd, st)
         except BaseException:
             os.close(fd)
             raise
 
-    def named(self, handle: bytes, st: os.stat_result) -> bytes | None:
+    def last_seen_path(self, handle: bytes, st: os.stat_result) -> bytes | None:
         """The path under which the log last saw a file; None if the file is not there any more."""
         if handle not in self._last_seen:
             return None
@@ -84,7 +84,7 @@ class InodePaths:
         return path if path is not None and self._leads_to(path, st) else None
 
     def _path(self, handle: bytes, fd: int, st: os.stat_result) -> bytes:
-        path = self.named(handle, st)
+        path = self.last_seen_path(handle, st)
         if path is None:
             path = self._known_to_kernel(fd, st)
         if path is None:

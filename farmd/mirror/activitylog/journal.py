@@ -31,7 +31,7 @@ from farmd.mirror.activitylog.extents import (
 BLOCK_BYTES = 4096
 _MAGIC = b"FZJ2"
 _HEAD = struct.Struct("<4sI16sQIIH2x")
-"""Magic, CRC-32 of what follows, mirror, edition, block number, blocks in the dump, bytes of lines."""
+"""Magic, CRC-32 of what follows, the mirror's identity, edition, block number, blocks in the dump, bytes of lines."""
 _CRC_END = 8
 _LINE = struct.Struct("<BBHHI")
 """Kind (0: EverythingMark, 255: LastSeen, else ExtentKind), flags, bytes of handle, bytes of mask, extent's number."""
@@ -39,6 +39,7 @@ _EVERYTHING, _LAST_SEEN = 0, 255
 _COMPARE, _OFF = 1, 2
 """Flags of a Mark, and of an EverythingMark."""
 _LINES_BYTES = BLOCK_BYTES - _HEAD.size
+"""How many bytes of lines fit into one block."""
 
 
 class JournalDamaged(Exception):

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
-from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
+from farmd.mirror.activitylog.extents import BLOCK_BYTES, Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import JournalFile
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
@@ -28,7 +28,9 @@ from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, Mirr
 CHECKPOINT_S = 30.0
 """Time between checkpoints while paired. After a crash, all extents that changed since the last one are compared."""
 COOL_S = 5.0
+"""Time between two calls of `ActivityLog.cool` while the peer is away."""
 _WAIT_S = 60.0
+"""How long a caller waits for a moment between two changes."""
 
 
 class LogKeeper:
@@ -61,7 +63,7 @@ class LogKeeper:
         if logs_unsynced:
             self._log.log_unsynced()
         self._lock = threading.Lock()
-        """For the log and the journal."""
+        """Guards the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()
         """Actions that wait for a moment between two changes. Each ANNOUNCING_AGAIN event runs the oldest action."""
         self._wants_fewer_hot = threading.Event()
@@ -106,7 +108,7 @@ class LogKeeper:
         """What the peer may lack: bytes (in blocks of 64 KiB), files and names. `dirty_more`: anything may differ."""
         with self._lock:
             blocks, files = self._log.counts()
-            return {"dirty_bytes": blocks * 65_536, "dirty_files": files, "dirty_more": self._log.everything}
+            return {"dirty_bytes": blocks * BLOCK_BYTES, "dirty_files": files, "dirty_more": self._log.everything}
 
     def has_little(self, extents: int, blocks: int) -> bool:
         """See `ActivityLog.has_little`."""
@@ -235,17 +237,17 @@ class LogKeeper:
                 return
             try:
                 if self.fs.stats().state is MountState.PAIRED:
-                    if (is_due or time.monotonic() >= next_s) and self._has_something():
+                    if (is_due or time.monotonic() >= next_s) and self._has_work():
                         next_s = time.monotonic() + CHECKPOINT_S
                         self.checkpoint()
-                elif self._has_something():
+                elif self._has_work():
                     self._do_between_changes(self._log.cool)
             except FarmError:
                 continue  # Either the peer was lost, and an event tells the agent so, or this process is ending.
 
-    def _has_something(self) -> bool:
+    def _has_work(self) -> bool:
         with self._lock:
-            return self._log.hot_extents > 0 or not self._log.quiet
+            return self._log.hot_extents > 0 or not self._log.is_quiet
 
     def _do_between_changes(self, act: Callable[[], None]) -> None:
         """Run `act` in the thread that takes events, at a moment between two changes.

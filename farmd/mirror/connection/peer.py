@@ -55,8 +55,8 @@ class ConnectionKind(IntEnum):
 class MirrorPeer:
     """Connects to the other node, accepts its connections, and exchanges messages with it.
 
-    There is one control connection at a time. Each control connection has a number, its *session*. Messages of an
-    earlier session are ignored.
+    There is one control connection at a time. This node counts them, and calls the number of each its *session*.
+    Messages of an earlier session are ignored.
     """
 
     def __init__(self, config: MirrorConfig, keys: Keys | None, post: Callable[[on.Event], None]) -> None:

@@ -65,8 +65,8 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
     with contextlib.suppress(OSError):
         while True:
             poll = select.poll()  # not select(): it refuses descriptors above 1023, and a data path has more
-            for each, gives, takes in ((tls, out, into), (plain, into, out)):
-                if wanted := (select.POLLOUT if gives else 0) | (0 if takes else select.POLLIN):
+            for each, to_send, received in ((tls, out, into), (plain, into, out)):
+                if wanted := (select.POLLOUT if to_send else 0) | (0 if received else select.POLLIN):
                     poll.register(each, wanted)
             poll.poll(0 if tls.pending() and not into else 60_000)
             if not out:

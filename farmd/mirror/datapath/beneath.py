@@ -23,6 +23,7 @@ _HEAD = struct.Struct("=Ii")
 _TYPE = struct.Struct("<I")
 _MAX_HANDLE_BYTES = 128
 _TRIES = 20
+"""How often opening by handle is tried while the kernel answers ENOMEM."""
 _AT_EMPTY_PATH = 0x1000
 _PART_SHIFT = 16
 
@@ -40,7 +41,7 @@ class UnlessGone:
         """Nothing."""
 
     def __exit__(self, _: object, error: object, __: object) -> bool:
-        """Whether the error is one of those."""
+        """Whether to suppress the error."""
         return isinstance(error, OSError) and error.errno in (*GONE, *self._also)
 
 
@@ -107,7 +108,7 @@ def open_by_handle(root: int, handle: bytes, flags: int) -> int:
 
 def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
     wanted = _HEAD.pack(len(raw), kind) + raw
-    for patience in range(_TRIES):
+    for attempt in range(_TRIES):
         try:
             return libc.call("open_by_handle_at", root, wanted, flags | os.O_CLOEXEC | os.O_NOFOLLOW)
         except OSError as error:
@@ -115,7 +116,7 @@ def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
             if error.errno != errno.ENOMEM:
                 raise
             last = error
-        time.sleep(0.0005 * patience)
+        time.sleep(0.0005 * attempt)
     raise last
 
 

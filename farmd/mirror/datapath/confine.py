@@ -68,7 +68,7 @@ def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
     numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
-    it must end.
+    the process must end.
 
     Of its other descriptors only pipes and sockets stay usable, so it loses a log that is a file. `log` becomes its
     standard output and error. It keeps the locks (flock) of files that it had opened for reading and writing.

@@ -26,10 +26,10 @@ POINT = "mount"
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
-    """Take the lock of the agent and its children, and return its descriptor. Raises Refused after `wait_s` seconds,
-    and NotFound if the mirror was removed in that time.
+    """Take the lock of the agent and its children, and return its descriptor.
 
-    The children inherit the lock. So when this returns, no process of an earlier run can still change the copy.
+    The children inherit the lock. So when this returns, no process of an earlier run can still change the copy. Raises
+    Refused after `wait_s` seconds, and NotFound if the mirror was removed in that time.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     end = time.monotonic() + wait_s

@@ -113,7 +113,7 @@ class MountSettings:
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Figures of the data path; `struct mirror_stats` in `cext/mirror/api.h` explains each."""
+    """Counters of the data path; `struct mirror_stats` in `cext/mirror/api.h` explains each."""
 
     state: MountState
     requests: int
@@ -189,7 +189,7 @@ class MirrorFileSystem:
         """
         link = tls.handle if tls else self._ffi.NULL
         code = self._lib.mirror_attach(self._fs, fd, link, stream_id, epoch)
-        self._check(code, "the peer", "Only a mirror without a peer can take one, under a new stream id.")
+        self._check(code, "the peer", "A peer can be attached only while there is none, and with a new stream id.")
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
@@ -270,7 +270,7 @@ class MirrorFileSystem:
         return pack(raw.type, bytes(self._ffi.buffer(raw.bytes, raw.size))) if raw.size else b""
 
     def stats(self) -> Stats:
-        """The figures now."""
+        """The counters now."""
         raw = self._ffi.new("struct mirror_stats *")
         self._lib.mirror_read_stats(self._fs, raw)
         numbers = {name: int(getattr(raw, name)) for name in Stats.__dataclass_fields__.keys() - {"state"}}
@@ -355,7 +355,7 @@ def receive(
     Returns how it ended: 0 if the primary closed it, else an errno; and why.
 
     The stream ends if it touches what `excluded` names. If this node's disk fails a write, the file `untrusted` is made
-    in the folder `receiver_folder` before the primary is told.
+    in `receiver_folder` before the primary is told.
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """
     ffi, lib = library()

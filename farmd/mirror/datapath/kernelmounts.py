@@ -165,7 +165,7 @@ def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
 
 def mount_empty_tmpfs(directory: Path) -> None:
     """Mount an empty file system, in which other mounts can have their places. Raises OSError."""
-    _mount("farmd-room", directory, "tmpfs", _NOSUID | _NODEV | _NOEXEC, "size=64k,mode=0700")
+    _mount("farmd-apart", directory, "tmpfs", _NOSUID | _NODEV | _NOEXEC, "size=64k,mode=0700")
     _mount(None, directory, None, _PRIVATE)
 
 

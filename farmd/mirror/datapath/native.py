@@ -13,6 +13,8 @@ PIECE_BYTES, PIECES = 1 << 16, 1 << 24
 In a file above 1 TiB, pieces that are `PIECES` apart have the same number.
 """
 MOST_PIECES = 8192
+DIGEST_BYTES = 16
+"""The size of one digest of `digest_blocks`."""
 
 
 def library() -> tuple[Any, Any]:
@@ -44,11 +46,11 @@ def pattern_lines(patterns: tuple[str, ...]) -> Any:
 
 
 def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
-    """XXH3-128 (16 bytes) of each of `count` blocks from byte `offset` on, or up to the file's end. Raises OSError."""
+    """XXH3-128 of each of `count` blocks from byte `offset` on, or up to the file's end. Raises OSError."""
     ffi, lib = library()
-    buffer = ffi.new("uint8_t[]", 16 * count)
+    buffer = ffi.new("uint8_t[]", DIGEST_BYTES * count)
     done = checked(lib.mirror_digest_blocks(fd, offset, block_bytes, count, buffer))
-    return bytes(ffi.buffer(buffer, 16 * done))
+    return bytes(ffi.buffer(buffer, DIGEST_BYTES * done))
 
 
 def punch(fd: int, offset: int, length: int) -> None:

@@ -24,7 +24,7 @@ from farmd.mirror.protocol.arbiter import (
     decide_by_operator,
     decode_register,
     encode_register,
-    followed,
+    own_register_after,
 )
 from farmd.mirror.protocol.generation import Generation
 from farmd.model.nodes import NodeId
@@ -66,7 +66,7 @@ class OperatorArbiter:
     def follow(self, generation: Generation) -> None:
         """Write the copy's generation into the register."""
         before = self._read()
-        after = followed(before, generation, self._me)
+        after = own_register_after(before, generation, self._me)
         if after != before:
             replace_file(self._path, encode_register(self._mirror, after))
 

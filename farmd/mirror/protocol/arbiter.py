@@ -5,7 +5,7 @@ All safety rests on one rule. A node becomes primary, or goes on without its pee
 register from the generation of its copy to a new generation. If both nodes try, only one succeeds.
 
 The farm's voters, a witness (a third machine) or a store keep one register for both nodes. The *operator's arbiter* is
-no machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a
+not a machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a
 promotion is safe only if the administrator has made sure that the other node is down.
 """
 
@@ -94,7 +94,7 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
     return decide(register, claim, node)
 
 
-def followed(register: Register, generation: Generation, node: NodeId) -> Register:
+def own_register_after(register: Register, generation: Generation, node: NodeId) -> Register:
     """With the operator's arbiter: the node's register after its copy got `generation`, or was given up (BLANK)."""
     if generation == BLANK != register.generation:
         return Register(moves=register.moves + 1)

@@ -181,7 +181,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
     elif state.phase is MirrorPhase.CLAIMING:
         _become_primary(state, now_ns, claim)
     elif claim.forced:
-        # The administrator gave up the peer's copy. That holds even if this node is no longer being promoted.
+        # The administrator gave up the peer's copy. That stays true even if this node is no longer being promoted.
         state.begin_generation(now_ns, claim, Cause.FORCED)
     # Otherwise this node restarted, or the answer came too late. Nothing was written under the new generation, so the
     # claim stays open until this node is promoted. Beginning the generation now would be unsafe: 1. the administrator

@@ -139,9 +139,9 @@ class MirrorCore:
             case CopyTouched():
                 target.on_touched(state, event.path)
             case DiskSpace():
-                target.on_room(state, is_full=event.is_full)
+                target.on_disk_space(state, is_full=event.is_full)
                 if not event.is_full:
-                    source.on_room(state)
+                    source.on_space_freed(state)
                     self._act_on_peer(now_ns)
             case DiskFailed():
                 self._on_disk_failed(event)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent tells the core. `session` is the number of a connection; the core ignores events of earlier ones."""
+"""What the agent tells the core.
+
+`session` is the number of a control connection to the peer. The core ignores the events of earlier connections.
+"""
 
 from __future__ import annotations
 

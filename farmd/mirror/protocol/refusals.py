@@ -12,19 +12,19 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState
 
 def denied(state: MirrorState, register: Register) -> Refused:
     """The arbiter denied the claim: its register is not at this copy's generation."""
-    mine, held = state.record.generation, register.generation
-    if held == BLANK:
+    mine, registered = state.record.generation, register.generation
+    if registered == BLANK:
         return Refused(
             "promote",
             "the arbiter knows nothing of this mirror yet, as after a change of the store",
             "Promote the server that was primary last. If that is this one, or the other is lost for good",
             Accept.STALE.word,
         )
-    if mine.epoch > held.epoch:
+    if mine.epoch > registered.epoch:
         return Refused(
             "promote",
-            f"this copy has generation {mine}, the arbiter only knows {held}: its register was restored from an older "
-            "state, or belongs to another mirror",
+            f"this copy has generation {mine}, the arbiter only knows {registered}: its register was restored from "
+            "an older state, or belongs to another mirror",
             "Find out why; only if this copy is the right one",
             Accept.STALE.word,
         )
@@ -35,7 +35,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
         step = f"Start {peer} instead; only if it is lost for good"
     return Refused(
         "promote",
-        f"this copy is stale: it has generation {mine}, the mirror's data is at {held}, begun by "
+        f"this copy is stale: it has generation {mine}, the mirror's data is at {registered}, begun by "
         f"node {register.holder}. Whatever was acknowledged since {mine} would be lost",
         step,
         Accept.STALE.word,

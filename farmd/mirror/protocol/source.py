@@ -129,7 +129,7 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
         claims.claim_register(state, now_ns, ClaimReason.ALONE)
 
 
-def on_room(state: MirrorState) -> None:
+def on_space_freed(state: MirrorState) -> None:
     """This disk has room again, so files were removed here. Let a resync remove them from the peer's full disk, too.
 
     Do that only if both disks were full when the peer was lost. Otherwise the peer's disk may simply be smaller, and

@@ -30,6 +30,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
 FAR_NS = 1 << 62
+"""A deadline that never comes."""
 _S = 1_000_000_000
 
 
@@ -91,7 +92,7 @@ ROLE_TRANSITIONS: Transitions = {
 
 
 class PeerSync(StrEnum):
-    """How far a primary is with bringing its peer's copy up to date."""
+    """How far the primary has got in bringing its peer's copy up to date."""
 
     NONE = "none"
     """No resync has begun: the peer is away, or waits."""
@@ -135,8 +136,9 @@ class MirrorState:
     log_usable: bool = True
     """The activity log names everything in which this copy may differ from the peer's."""
     session: int | None = None
-    """Number of the connection to the peer; None without one."""
+    """Number of the control connection to the peer; None without one."""
     last_session: int = 0
+    """The highest such number so far."""
     peer_hello: Hello | None = None
     """The peer's last `Hello` over this connection."""
     sent_hello: Hello | None = None
@@ -157,7 +159,7 @@ class MirrorState:
     hears that the peer goes on without it.
     """
     compare_all_next: bool = False
-    """The next resync must compare everything. An order to resync sets this, and so does `source.on_room`."""
+    """The next resync must compare everything. An order to resync sets this, and so does `source.on_space_freed`."""
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter."""
     resign_order: Demote | Stop | None = None

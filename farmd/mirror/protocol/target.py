@@ -107,7 +107,7 @@ def on_touched(state: MirrorState, path: str) -> None:
         state.out.append(Disconnect(state.session, text))
 
 
-def on_room(state: MirrorState, *, is_full: bool) -> None:
+def on_disk_space(state: MirrorState, *, is_full: bool) -> None:
     """The disk became full, or has room again. The next `Hello` tells the peer."""
     state.is_full = is_full
     if is_full:

@@ -20,6 +20,7 @@ MAX_FINDING_BYTES = 2 << 20
 _PART_BYTES = 64 * 1024
 """Bytes of paths in one message."""
 _BESIDE_PATH_BYTES = 16
+"""What an item takes in a message beside its path."""
 _Item = TypeVar("_Item")
 
 

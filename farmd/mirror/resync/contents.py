@@ -16,11 +16,12 @@ from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.native import digest_blocks
+from farmd.mirror.datapath.native import DIGEST_BYTES, digest_blocks
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, FrameSocket, Op
 
 _ASK_BYTES = 64 << 20
+"""One request asks for the digests of at most this many bytes of a file."""
 _ASKS = 4
 """At most this many requests for digests may be unanswered.
 
@@ -125,9 +126,8 @@ class FileSender:
         ours = digest_blocks(fd, offset, blocks, BLOCK_BYTES)
         if ours == theirs:
             return
-        for start, end in ranges_of.runs(
-            number for number in range(len(ours) // 16) if ours[16 * number :][:16] != theirs[16 * number :][:16]
-        ):
+        places = (slice(at, at + DIGEST_BYTES) for at in range(0, len(ours), DIGEST_BYTES))
+        for start, end in ranges_of.runs(number for number, at in enumerate(places) if ours[at] != theirs[at]):
             self._send_range(fd, offset + start * BLOCK_BYTES, min(end * BLOCK_BYTES, length) - start * BLOCK_BYTES)
 
     def finish(self) -> None:
@@ -136,7 +136,7 @@ class FileSender:
             self._use_answer()
 
     def close(self) -> None:
-        """Close the files that unanswered questions have open."""
+        """Close the files that unanswered requests have open."""
         for ask in self._asks:
             os.close(ask.fd)
         self._asks.clear()
@@ -167,7 +167,7 @@ def _by_range(ranges: list[Range], counts: list[int], digests: bytes) -> list[by
     """The target's digests of each range; `counts` says how many. Raises TypeError, ValueError if that is invalid."""
     found = []
     for _, count in zip(ranges, counts, strict=True):
-        size = 16 * operator.index(count)
+        size = DIGEST_BYTES * operator.index(count)
         found.append(digests[:size])
         digests = digests[size:]
     return found

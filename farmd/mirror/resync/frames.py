@@ -22,7 +22,9 @@ from farmd.base.errors import FarmError, PeerError
 _HEAD = struct.Struct("<BII")
 MAX_META = 32 << 20
 MAX_DATA = 2 << 20
+"""A frame has at most `MAX_META` bytes of JSON, and `MAX_DATA` raw bytes."""
 CHUNK_BYTES = 1 << 20
+"""The primary sends contents in pieces of this size."""
 INLINE_BYTES = 4096
 """A whole file up to this size is sent at once. For a larger one the primary first asks the target for digests."""
 
@@ -51,7 +53,9 @@ class Op(IntEnum):
     FILE = 8
     """Size and attributes of a regular file. The DATA and ZERO frames that follow belong to it."""
     DATA = 9
+    """Contents at an offset."""
     ZERO = 10
+    """This range reads as zeros."""
     END = 11
     """The contents are complete: set the file's attributes now."""
     META = 12
@@ -60,13 +64,13 @@ class Op(IntEnum):
     """Answer with the paths at which an expected file was missing. `durable`: sync the disk first."""
     ANSWER = 14
     """Target: the answer to ASK or SYNC. From the primary: the resync is over."""
+    FAILED = 15
+    """Target: it cannot go on; `text` says why."""
     NAMES = 16
     """All names of the file at this path, sent before its contents.
 
     If the target's file has further names, the target unlinks this path and makes a new file.
     """
-    FAILED = 15
-    """Target: it cannot go on; `text` says why."""
 
 
 class LogWrong(FarmError):

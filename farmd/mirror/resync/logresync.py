@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind
@@ -155,8 +154,10 @@ class LogResync:
 
     def _take(self) -> None:
         self._round_began = time.monotonic()
-        more: dict[str, Any] = {"frozen": self._frozen_at is not None, "excluded": self._excluded}
-        self._sender = RoundSender(self._root, self._link, self._keeper.take(), paced=self._paced, **more)
+        frozen = self._frozen_at is not None
+        self._sender = RoundSender(
+            self._root, self._link, self._keeper.take(), frozen=frozen, paced=self._paced, excluded=self._excluded
+        )
 
     def _send(self) -> None:
         self._sender.send(self._work)
@@ -227,7 +228,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 else:
                     ranges = files.setdefault(found.path, [])
                     if extent.kind is ExtentKind.DATA:
-                        mask = extent.full if mark.compare else mark.mask
+                        mask = extent.full_mask if mark.compare else mark.mask
                         first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
                         start = extent.number * BLOCKS_PER_EXTENT + first
                         ranges.append((start * BLOCK_BYTES, (last - first) * BLOCK_BYTES))

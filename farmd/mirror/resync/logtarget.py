@@ -20,23 +20,23 @@ from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inodepaths import join
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.native import digest_blocks, excludes, punch
+from farmd.mirror.datapath.native import DIGEST_BYTES, digest_blocks, excludes, punch
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
-_MISSING_TOLD = 100
-_MOST_DIGESTS = MAX_DATA // 16
+_MOST_MISSING = 100
+"""One answer names at most this many files that the target lacks."""
+_MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
 
 
 class LogResyncTarget:
     """Applies one resync. `run` blocks; `FrameSocket.abort` from another thread ends it."""
 
     def __init__(self, root: int, link: FrameSocket, excluded: tuple[str, ...] = ()) -> None:
-        """`excluded`: patterns.
+        """The primary must not name a path that the patterns in `excluded` match.
 
-        The primary must not name an excluded path. The target deletes such a path only together with a directory above
-        it.
+        The target deletes an excluded path only together with a directory above it.
         """
         self._root, self._link, self._excluded = root, link, excluded
         self._folder: tuple[bytes, int] | None = None
@@ -82,7 +82,7 @@ class LogResyncTarget:
             if op is Op.ANSWER:  # the resync is over
                 return
             if op not in self._acts:
-                raise ValueError(f"frame {op} is none of the primary's")
+                raise ValueError(f"the primary may not send frame {op}")
             self._acts[op](meta, data)
 
     # ---- names ----
@@ -173,7 +173,7 @@ class LogResyncTarget:
             return
         with handles.scoped(fd):
             digests = [digest_blocks(fd, offset, count, BLOCK_BYTES) for offset, count in wanted]
-            counts = [len(each) // 16 for each in digests]
+            counts = [len(each) // DIGEST_BYTES for each in digests]
             self._answer({"size": os.fstat(fd).st_size, "counts": counts}, b"".join(digests))
 
     def _begin_file(self, meta: Meta, _: bytes) -> None:
@@ -228,7 +228,7 @@ class LogResyncTarget:
         return path
 
     def _note_missing(self, path: str) -> None:
-        if len(self._missing) < _MISSING_TOLD:
+        if len(self._missing) < _MOST_MISSING:
             self._missing.append(path)
 
     def _answer(self, meta: Meta, data: bytes = b"") -> None:

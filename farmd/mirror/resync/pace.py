@@ -22,13 +22,13 @@ RISE, RISE_IDLE = 1.1, 2.0
 LEAST_FALL, MOST_FALL = 0.7, 0.125
 """Factors for the rate while applications are too slow: for its smallest fall, and for its largest."""
 START_BYTES_S = 64 << 20
-ROOF_BYTES_S = 1 << 30
+UNLIMITED_BYTES_S = 1 << 30
 """Without a ceiling, this rate means "no limit". A rate that grew further would take too long to fall."""
 SMOOTHING = 0.5
 """Weight of a new sample in the smoothed latency."""
 LEARNING = 0.2
 """Weight of a new sample in the usual latency, if the sample is faster."""
-LOW = 4
+LOW_TIMES_FLOOR = 4
 """A rate counts as low up to this many times the floor. So a rate that doubles in an idle moment is still low."""
 LEARN_AFTER = 8
 """After this many samples at a low rate the queues have drained, so later samples show the usual latency."""
@@ -119,7 +119,7 @@ class Controller:
         else:
             rate, why = self.rate_bytes_s * RISE, "writes are hardly slower than without it"
         rate = _within(self.pace, rate)
-        low = self.low + 1 if rate <= LOW * _floor(self.pace) else 0
+        low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
         return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)
 
     def limited(self, ceiling_bytes_s: int) -> Controller:
@@ -130,7 +130,7 @@ class Controller:
     @property
     def limit_bytes_s(self) -> int:
         """The most that may be sent; 0: no limit."""
-        return 0 if self.rate_bytes_s >= ROOF_BYTES_S else math.ceil(self.rate_bytes_s)
+        return 0 if self.rate_bytes_s >= UNLIMITED_BYTES_S else math.ceil(self.rate_bytes_s)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,4 +160,4 @@ def _floor(pace: Pace) -> float:
 
 
 def _within(pace: Pace, rate: float) -> float:
-    return max(_floor(pace), min(rate, float(pace.ceiling_bytes_s or ROOF_BYTES_S)))
+    return max(_floor(pace), min(rate, float(pace.ceiling_bytes_s or UNLIMITED_BYTES_S)))

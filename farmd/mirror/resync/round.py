@@ -20,7 +20,7 @@ from farmd.base import handles
 from farmd.mirror.activitylog import ranges as ranges_of
 from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
-from farmd.mirror.activitylog.inodepaths import Found, InodePaths, Unfindable, join
+from farmd.mirror.activitylog.inodepaths import FoundInode, InodePaths, Unfindable, join
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath import beneath
 from farmd.mirror.datapath.beneath import sync_file_system
@@ -72,13 +72,18 @@ class RoundSender:
         self._excluded = excluded
         self._paths = InodePaths(root, batch.last_seen)
         self._done: set[bytes] = set()
+        """Paths that this round has dealt with."""
         self._folders: set[bytes] = set()
+        """Directories whose attributes are sent at the end."""
         self._linked: dict[bytes, tuple[int, set[bytes]]] = {}
+        """Files with several names, by handle: how many names each has, and those that are known."""
         self._changed: set[bytes] = set()
+        """Paths that the log names."""
         self._files = FileSender(root, link, paced, self._missing_there)
         self.left = RoundWork()
         """What this round leaves for the next one."""
         self._specials = 0
+        """How many symlinks, FIFOs, sockets and devices were sent."""
 
     def send(self, work: RoundWork) -> None:
         """Send everything. Raises LogWrong, PeerError, OSError."""
@@ -226,7 +231,7 @@ class RoundSender:
         handle = beneath.handle_of(fd, beneath.part_of(self._root, path))
         _, paths = self._linked.setdefault(handle, (st.st_nlink, set()))
         paths.add(path)
-        named = self._paths.named(handle, st)
+        named = self._paths.last_seen_path(handle, st)
         if named is not None and not excludes(self._excluded, named):
             paths.add(named)
 
@@ -282,7 +287,7 @@ class RoundSender:
                 with handles.scoped(found.fd):
                     self._send_file(found, by_file[handle])
 
-    def _send_file(self, found: Found, extents: list[Extent]) -> None:
+    def _send_file(self, found: FoundInode, extents: list[Extent]) -> None:
         if found.path in self._done or excludes(self._excluded, found.path):
             return
         if stat.S_ISDIR(found.st.st_mode):

@@ -38,7 +38,7 @@ class ResyncStep(StrEnum):
     FORGET_SENT = "remove from the log what both disks have"
     FREEZE = "let changes wait, and wait for those under way"
     ATTACH = "attach the stream: from now on each change goes to both nodes"
-    THAW = "let changes go on; nothing if they do"
+    THAW = "let changes go on"
     """This step does nothing if changes are not frozen."""
     GIVE_BACK = "give back to the log what was taken, for the next resync"
 

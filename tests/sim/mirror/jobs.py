@@ -222,7 +222,7 @@ def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
 def make_room(data_path: SimDataPath) -> Job:
     """Keep the number of hot extents low, as the thread of `LogKeeper` does."""
     log, done = data_path.log, list[bool]()
-    if log is None or (log.quiet and not log.hot_extents):
+    if log is None or (log.is_quiet and not log.hot_extents):
         return
     if data_path.state is MountState.PAIRED and data_path.session is not None:
         yield from checkpoint(data_path, data_path.session, ordered=False)

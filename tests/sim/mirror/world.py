@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckMode
-from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, followed
+from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
 from farmd.mirror.protocol.commands import ClaimRegister, Command, OrderDone, OrderRefused, Persist, ReadRegister
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import ClaimAnswered, Event, Ordered, PeerConnected, PeerLost, PeerSaid, RegisterRead
@@ -323,7 +323,7 @@ class World:
             host.half_synced, host.before = False, None
         host.record.write(record)
         if self.operator and record.consistent:
-            host.register = followed(host.register, record.generation, host.me)
+            host.register = own_register_after(host.register, record.generation, host.me)
 
     # ---- people ----
 
