@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 _POLL_S = 0.5
 _MOVE_S = 120.0
 """A drain waits this long for another node to start a module that has moved."""
+_LEAVE_MORE_S = 120.0
+"""Beyond its time for connections, a leave may need this long: modules move, and other nodes leave first."""
+_RESTART_S = 20.0
+"""A leave waits this long for a farmd that starts again."""
 _AWAY = SILENT | {MemberState.JOINING}
 
 
@@ -131,35 +135,40 @@ def leave(
     session.show(answer, answer.data["text"], stream=not no_wait)
     try:
         if not no_wait:
-            _follow_leave(session, client, seen)
+            _follow_leave(session, client, seen, within + _LEAVE_MORE_S)
     except KeyboardInterrupt:
         note("farmctl: the node still leaves. To keep it in the farm, run `farmctl ready`")
         raise
 
 
-def _follow_leave(session: Session, client: Client, seen: int) -> None:
-    """Show the connections until the node has left. `seen`: the last event before the order. Raises Refused."""
+def _follow_leave(session: Session, client: Client, seen: int, within_s: float) -> None:
+    """Show the connections until the node has left. `seen`: the last event before the order.
+
+    Raises Refused if the node stays, and TimedOut if farmd does not say that it has left: its engine may still serve.
+    """
     last: DrainProgress | None = None
-    while True:
+    has_begun, began_s = False, time.monotonic()
+    answered_s = began_s
+    while time.monotonic() < min(began_s + within_s, answered_s + _RESTART_S):
         try:
-            status = client.status().data
-            events = client.events(after=seen).data["events"]
-        except TimedOut:
-            continue  # It starts again, as for another configuration, and goes on.
-        except DaemonUnreachable:
-            return  # farmd has ended, as it does once its node has left.
-        me = next((member for member in status["members"] if member["self"]), None)
+            for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
+                if event["type"] == "leave.failed":
+                    raise Refused("leave", event["text"], "See `farmctl status`, then run this again")
+                seen, has_begun = event["id"], has_begun or event["type"] == "leave.begun"
+            answered_s = time.monotonic()
+            me = next((member for member in client.status().data["members"] if member["self"]), None)
+        except (DaemonUnreachable, PeerError, TimedOut) as error:
+            if has_begun and not isinstance(error, TimedOut):
+                return  # farmd has ended, as it does once its node has left.
+            time.sleep(_POLL_S / 5)  # It may start again, as for another configuration. Then it goes on.
+            continue
         if me is None:
             return  # It goes on for its mirrors alone.
-        current = DrainProgress(me["name"], me["state"], me["connections"])
-        for event in events:
-            if event["type"] == "leave.failed":
-                raise Refused("leave", event["text"], "See `farmctl status`, then run this again")
-            seen = event["id"]
-        if current != last:
+        if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last:
             _show(session, current)
         last = current
-        time.sleep(_POLL_S)
+    cause = "farmd does not say that the node has left, so the node may still serve connections"
+    raise TimedOut("leave", cause, "See `farmctl status` on another node before you switch this one off")
 
 
 @verb(any_node=True)

@@ -114,7 +114,13 @@ class DaemonBackend(ServerBackend):
         if target.id == self._config.me.id:
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
-        return await self._order(f"{member} takes its share again", kind="ready", member=target.id)
+        view, text = (await self._engine.report()).view, f"{member} takes its share again"
+        tables = [
+            view.weights[one.index] for one in self._config.groups if view and one.name not in self._config.single
+        ]
+        if tables and not any(table[target.id] for table in tables):
+            text = f"{member} is not drained, but has the weight 0. For clients run `farmctl weight {member} 100`"
+        return await self._order(text, kind="ready", member=target.id)
 
     async def _order(self, text: str, **order: Any) -> Operation:
         """Carry a person's order out, and answer with `text`. The answer says so if the order still waits."""
@@ -190,10 +196,9 @@ class DaemonBackend(ServerBackend):
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
-        if await self.departure.has_drained():
-            return Operation(accepted=True, text=f"{self.name} takes no new clients, and leaves {when}")
-        still = "takes new clients for now, and " if within_s else ""
-        return Operation(accepted=True, text=f"{self.name} {still}leaves {when}")
+        clients = "no new clients" if await self.departure.has_drained() else "new clients for now"
+        doing = f"takes {clients}, and leaves" if within_s else "leaves"
+        return Operation(accepted=True, text=f"{self.name} {doing} {when}")
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id

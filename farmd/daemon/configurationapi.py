@@ -23,7 +23,7 @@ from farmd.config.storeplace import part_of
 from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper, MirrorContent
-from farmd.daemon.inforce import check_interfaces
+from farmd.daemon.inforce import check_node_table
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext, founding
@@ -241,7 +241,7 @@ class ConfigurationApi(Part):
             case [] | ["farm_toml"]:
                 if (text := body.optional("farm_toml", str)) is None:
                     edited, changed = self._keeper.here()
-                    check_interfaces(edited, self._config)
+                    check_node_table(edited, self._config)
                 else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
                     changed = replace(folder.read(self._config), farm_toml=shared(text))
                 return changed, summary(files, changed) or "nothing is changed"

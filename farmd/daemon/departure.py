@@ -31,6 +31,7 @@ _TURN_S = 1.0
 """Nodes that leave together do so in the order of their numbers, this many seconds apart.
 
 Each node must see that the previous node has left, before it decides whether the farm can do without it.
+The lowest waits too: a node whose order came first has seen no other departure, and goes at once.
 """
 _WHY_READY = "somebody has run `farmctl ready`"
 _RESTART_S = 30.0
@@ -136,7 +137,7 @@ class Departure:
                 if self._is_taken_back(report):
                     self._stay(_WHY_READY)
                     return
-                if self._left_ns() > 0 and await self._is_free(report) and not self._movable():
+                if await self._is_free(report) and not self._movable():
                     break
                 self._has_looked.set()
             except FarmError:
@@ -157,6 +158,7 @@ class Departure:
         try:
             await self._engine.ask("request", kind="leave", ready=self._ends_drain)
             self._forget()
+            self._tell("leave.begun", f"{self._config.me.name} leaves the farm now")
         except FarmError as error:
             self._engine.leaving = False
             self._tell("leave.failed", str(error))
@@ -164,8 +166,9 @@ class Departure:
     async def _why_needed(self) -> str:
         """Why this node must stay now; "" if it may go."""
         try:
-            if (view := (await self._engine.report()).view) is not None:
-                await asyncio.sleep(_TURN_S * sum(node < self._me for node in view.drained & view.members))
+            view = (await self._engine.report()).view
+            if view is not None and (others := view.departures.waiting & view.members - {self._me}):
+                await asyncio.sleep(_TURN_S * (1 + sum(node < self._me for node in others)))
             report = await self._engine.report()
             heard = {peer.id for peer in report.peers if peer.state not in SILENT}
             if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +12,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.cluster.engine.configstore import KeyedConfig
 from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED
-from farmd.cluster.engine.fingerprint import check_change
+from farmd.cluster.engine.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.commands import EventType
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.backend import DaemonBackend
@@ -22,7 +22,7 @@ from farmd.daemon.drill import DrillDesk
 from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
-from farmd.daemon.inforce import LocalConfigs, check_interfaces, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_node_table, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.modulehost import ModuleHost
@@ -52,6 +52,10 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
     with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
     filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips)
+
+
+_LEFT_S = 1.0
+"""farmd answers for this long after its node has left, so that `farmctl leave` learns it."""
 
 
 class LocalFarm:
@@ -139,25 +143,33 @@ class LocalFarm:
         metrics = await self._serve_metrics()
         try:
             await self._engine.run()
+            await asyncio.sleep(_LEFT_S)
         finally:
             if metrics is not None:
                 await metrics.stop()
 
-    async def there(self) -> frozenset[NodeId]:
-        """The members that are not silent. All members if the engine does not answer."""
-        members = frozenset(member.id for member in self._config.members)
+    async def peers(self) -> Mapping[NodeId, int]:
+        """The members that are not silent, and their connections. All members if the engine does not answer."""
         with suppress(FarmError):
-            members -= {peer.id for peer in (await self._engine.report()).peers if peer.state in SILENT}
-        return members
+            peers = (await self._engine.report()).peers
+            return {peer.id: peer.connections or 0 for peer in peers if peer.state not in SILENT}
+        return {member.id: 0 for member in self._config.members}
 
-    def check(self, newest: KeyedConfig, there: Collection[NodeId] = ()) -> None:
+    def check(self, newest: KeyedConfig, there: Mapping[NodeId, int]) -> None:
         """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
 
-        Also refused if `newest` drops one of the live members `there`, unless `newest` was accepted earlier.
+        `there` is `peers` if farm.toml was edited on this server, else empty. Such an edit must not reset this node's
+        connections. It must not drop a live member either, unless `newest` was accepted earlier.
         """
         check_change(self._config, newest.config)
-        if there:  # farm.toml was edited on this server.
-            check_interfaces(newest.config, self._config)
+        if there:
+            check_node_table(newest.config, self._config)
+        if there.get(self._config.me.id) and fingerprint(newest.config) != fingerprint(self._config):
+            cause = "this node would leave the farm and join again, which resets its connections"
+            step = (
+                "Run `farmctl drain` first. To change all servers in one step, see `farmctl diff` and `farmctl apply`"
+            )
+            raise Refused(str(newest.config.path), cause, step)
         stay = {member.id for member in newest.config.members}
         gone = [member.name for member in self._config.members if member.id in there and member.id not in stay]
         if gone and newest.id != self._configs.newest.id:

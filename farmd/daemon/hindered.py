@@ -86,7 +86,9 @@ def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDat
 
 def _called_back(name: str, group: str) -> ProblemData:
     text = f"{name} is drained, but still gets new clients of group {group}, because no other node can serve them"
-    step = f"Start the application on the other nodes, or end the drain with `farmctl ready {name}`"
+    step = (
+        f"Start the application on the other nodes, give one a weight above 0, or end the drain: `farmctl ready {name}`"
+    )
     return ProblemData(severity="warning", text=text, next_step=step, module=group, node=name, order="ready")
 
 

@@ -25,7 +25,7 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
-from farmd.host import interfaces
+from farmd.host import addresses, interfaces
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -99,8 +99,11 @@ def with_interfaces(config: FarmConfig) -> FarmConfig:
     return replace(config, interfaces=interfaces.for_clients(config))
 
 
-def check_interfaces(edited: FarmConfig, now: FarmConfig) -> None:
-    """Raises ConfigError if `edited` names an interface that this server lacks, unless `now` names it, too."""
+def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
+    """Raises ConfigError if `edited` names an interface that this server lacks, or names it as another server.
+
+    What `now` says too is no mistake. A farm.toml that was copied from another server has these mistakes.
+    """
     there = [link.name for link in interfaces.every()]
     step = f"There are: {', '.join(sorted(there)) or 'none'}."
     wrong = [
@@ -108,6 +111,9 @@ def check_interfaces(edited: FarmConfig, now: FarmConfig) -> None:
         for place, name in enumerate(edited.interfaces)
         if name not in (*there, *now.interfaces)
     ]
+    if edited.me.name != now.me.name and addresses.places().keys().isdisjoint(edited.me.addresses):
+        cause = f"this server is {now.me.name}, and has no address of {edited.me.name}"
+        wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -83,11 +83,11 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> None:
-        """`reload` for files that were edited on this server: refused if they leave out a live member."""
-        self.reload(() if self.farm is None else await self.farm.there())
+        """`reload` for files that were edited on this server: it checks more."""
+        self.reload(None if self.farm is None else await self.farm.peers())
 
-    def reload(self, there: Collection[NodeId] = ()) -> None:
-        """Read the configuration again. `there`: members that it must not leave out.
+    def reload(self, there: Mapping[NodeId, int] | None = None) -> None:
+        """Read the configuration again. `there`: see `LocalFarm.check`.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
@@ -103,7 +103,7 @@ class Daemon:
                     raise Refused(
                         str(self._config_path), cause, "To take it out run `farmctl leave`, then move the file away"
                     )
-                self.farm.check(newest, there)
+                self.farm.check(newest, there or {})
         except FarmError as error:
             self.tell("config.rejected", str(error))
             raise

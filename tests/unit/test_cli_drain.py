@@ -180,15 +180,23 @@ def test_a_daemon_restart_does_not_end_the_waiting(tmp_path: Path) -> None:
         assert "DRAINED" in output
 
 
-def test_leave_waits_while_farmd_starts_again(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("has_left", [False, True])
+def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
+    farm: Served, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], has_left: bool
+) -> None:
     faults: list[FarmError] = [TimedOut("farmd", "it is slow", "Wait"), DaemonUnreachable("farmd", "it ended", "-")]
 
     async def status() -> FarmStatus:
-        raise faults.pop(0)
+        if faults:
+            raise faults.pop(0)
+        if has_left:
+            farm.backend.log.append("leave.begun", "node1 leaves the farm now", {})
+        raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    assert ctl(farm, "leave") == 0
-    assert faults == []
+    monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 30 if has_left else 1)
+    assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
+    assert ("may still serve" in capsys.readouterr().err) != has_left
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:

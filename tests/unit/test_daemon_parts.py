@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import signal
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -92,7 +93,9 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
     states = {0: MemberState.UP, 1: MemberState.UP, 2: MemberState.UP}
 
     async def report() -> Any:
-        return SimpleNamespace(peers=[SimpleNamespace(id=node, state=state) for node, state in states.items()])
+        return SimpleNamespace(
+            peers=[SimpleNamespace(id=node, state=state, connections=0) for node, state in states.items()]
+        )
 
     farm: Any = object.__new__(LocalFarm)
     farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
@@ -123,10 +126,26 @@ def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> N
     line = text[: text.index('"eth99"')].count("\n") + 1
 
     with pytest.raises(ConfigError, match=rf'farm.toml:{line}:\d+: this server has no interface "eth99"\. There are:'):
-        farm.check(KeyedConfig.load(path), {0})
+        farm.check(KeyedConfig.load(path), {0: 0})
 
     farm._config = KeyedConfig.load(path).config
-    farm.check(KeyedConfig.load(path), {0})  # It is gone since: that keeps nobody from changing something else.
+    farm.check(KeyedConfig.load(path), {0: 0})  # It is gone since: that keeps nobody from changing something else.
+
+
+def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_under_connections(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    known, text = KeyedConfig.load(path), path.read_text()
+    farm: Any = object.__new__(LocalFarm)
+    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    path.write_text(text.replace('name = "node1"', 'name = "node2"', 1))
+    with pytest.raises(ConfigError, match=r"farm.toml:\d+:\d+: this server is node1, and has no address of node2"):
+        farm.check(KeyedConfig.load(path), {0: 0})
+
+    path.write_text(text)
+    elsewhere = KeyedConfig(replace(known.config, pin_dir=tmp_path / "other"), known.ring)
+    with pytest.raises(Refused, match="resets its connections"):
+        farm.check(elsewhere, {0: 1, 1: 0})
+    farm.check(elsewhere, {0: 0, 1: 1})
 
 
 def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:

@@ -32,6 +32,7 @@ from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES
 SET = weights_table({ONE: 100, TWO: 50, THREE: 1})
+LEAVES = "node1 leaves the farm now"
 
 
 def mark_of(config: FarmConfig) -> Path:
@@ -213,9 +214,24 @@ def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(tmp_path:
     assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), node3_goes)
 
 
+def test_a_leave_without_a_wait_does_not_count_on_a_node_whose_order_came_just_before(tmp_path: Path) -> None:
+    engine = ObedientEngine()
+    engine.elsewhere(kind="depart", member=THREE)
+
+    async def scene() -> None:
+        asyncio.get_running_loop().call_later(0.5, lose_node3, engine)
+        departure = Departure(cast(EngineSupervisor, engine), farms.config(tmp_path), lambda *_: None)
+        departure.begin(0)
+        assert departure._task is not None
+        await departure._task
+
+    asyncio.run(scene())
+    assert engine.asked == ["depart", "stay"]
+
+
 def test_a_forced_leave_stays_forced_when_farmd_starts_again(tmp_path: Path) -> None:
     engine = ObedientEngine()
-    assert leave(engine, farms.config(tmp_path), lambda: lose_node3(engine), force=True) == ""
+    assert leave(engine, farms.config(tmp_path), lambda: lose_node3(engine), force=True) == LEAVES
     assert engine.asked == ["depart", "leave"]
 
 
@@ -305,7 +321,7 @@ def test_a_leave_that_drains_nothing_waits_for_connections_and_outlasts_a_restar
     def still_there() -> None:
         assert (engine.asked, engine.view.drained) == (["depart"], frozenset(drained))
 
-    assert leave(engine, farms.config(tmp_path), still_there) == ""
+    assert leave(engine, farms.config(tmp_path), still_there) == LEAVES
     assert engine.asked == ["depart", "leave"]
 
 
