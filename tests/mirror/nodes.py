@@ -268,6 +268,29 @@ class MirrorNode:
             disk.mount()
         assert [error for _, error in cover_all(self.state)] == [None] * len(self.places)
 
+    def end(self) -> None:
+        """End farmd and the mirror's processes, as far as they run."""
+        self.kill_farmd()
+        if self.pids():
+            self.kill()
+        self.forget()
+
+    def take_away(self) -> None:
+        """Remove its mounts, its network namespace and its disks."""
+        for _ in range(4):
+            folder = self.state / "m"
+            inner = [folder / BACKING, folder / COPY, folder / POINT]
+            below = [each for place in inner[:2] for each in place.glob("*/")] if self.several else []
+            points = map(str, [*self.places.values(), *inner, *below, folder / APART])
+            subprocess.run(["umount", "-l", *points], capture_output=True, check=False)
+        subprocess.run(["ip", "netns", "delete", self.netns], capture_output=True, check=False)
+        try:
+            if self.disk is not None:
+                self.disk.unmount()
+        finally:
+            if self.several:
+                self.wal_disk.unmount() if self.wal_disk else _run("umount", "-l", self.second)
+
     def log(self, most_chars: int = 3000) -> str:
         """The end of its log."""
         path = self.state / "m/log"
@@ -429,24 +452,13 @@ class TwoNodes:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for port in list(self._witnesses):
-            self.kill_witness(port)
-        for node in self.nodes:
-            node.kill_farmd()
-            if node.pids():
-                node.kill()
-            node.forget()
-            for _ in range(4):
-                folder = node.state / "m"
-                inner = [folder / BACKING, folder / COPY, folder / POINT]
-                below = [each for place in inner[:2] for each in place.glob("*/")] if node.several else []
-                points = map(str, [*node.places.values(), *inner, *below, folder / APART])
-                subprocess.run(["umount", "-l", *points], capture_output=True, check=False)
-            subprocess.run(["ip", "netns", "delete", node.netns], capture_output=True, check=False)
-            if node.disk is not None:
-                node.disk.unmount()
-            if node.several:
-                node.wal_disk.unmount() if node.wal_disk else _run("umount", "-l", node.second)
+        with contextlib.ExitStack() as steps:  # The last one runs first, and each runs even if another has failed.
+            for node in self.nodes:
+                steps.callback(node.take_away)
+            for node in self.nodes:
+                steps.callback(node.end)
+            for port in self._witnesses:
+                steps.callback(self.kill_witness, port)
         if error is None:
             shutil.rmtree(self.base, ignore_errors=True)
         else:

@@ -7,6 +7,7 @@ import contextlib
 import errno
 import os
 import random
+import shutil
 import signal
 import subprocess
 import threading
@@ -491,3 +492,19 @@ def test_a_cable_that_is_pulled_in_a_failback_from_the_log() -> None:
         one.ctl("resync", "--limit", "0")
         assert one.wait_in_sync()["last_resync"]["plan"] == "log"
         equal(nodes)
+
+
+class StuckDisk(Disk):
+    def unmount(self) -> None:
+        super().unmount()
+        raise OSError(errno.EBUSY, "it is stuck")
+
+
+def test_no_process_is_left_behind_by_a_test_whose_disks_cannot_be_unmounted() -> None:
+    nodes = TwoNodes("fsd", disks={1: "64M", 2: "64M"}, disk=StuckDisk)
+    with pytest.raises(OSError, match="it is stuck"), nodes:
+        begin(nodes)
+    left = subprocess.run(["pgrep", "-af", str(nodes.base)], capture_output=True, text=True, check=False).stdout
+    assert not left
+    assert not any(node.disk and node.disk.mounted for node in nodes.nodes)
+    shutil.rmtree(nodes.base)
