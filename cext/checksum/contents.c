@@ -32,6 +32,8 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	job->folder = listing->folder;
 	job->meta = wanted->meta;
 	job->version = wanted->version;
+	// The source reads only its data. Without this, each empty file of 16 TiB would take 65,536 requests.
+	job->most_zeros = wanted->bytes_allocated <= ZEROS_MAX ? UINT64_MAX : ZEROS_MAX;
 	job->is_new = is_new;
 	job->compare_meta = meta_differs;
 	job->inode = mine->local.inode;
@@ -155,8 +157,8 @@ static void next_part(struct file_job *job, struct slot *slot)
 		zeros = left;
 	slot->flags = zeros ? SEGMENT_ZEROS : 0;
 	slot->length = zeros ? zeros : left < SEGMENT ? left : SEGMENT;
-	if (slot->length > ZEROS_MAX)
-		slot->length = ZEROS_MAX;
+	if (slot->length > job->most_zeros)
+		slot->length = job->most_zeros;
 	job->at += slot->length;
 }
 

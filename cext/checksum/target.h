@@ -34,9 +34,10 @@ struct file_job {
 	struct buffer xattrs;
 	int compare_meta; // the metadata differ, to be reported and mended at the end
 	int is_new;
-	int fd, disk_fd; // disk_fd: to read past the page cache, or -1
-	uint64_t inode;	 // of the target's file
-	uint64_t at;	 // the next byte to ask for
+	int fd, disk_fd;     // disk_fd: to read past the page cache, or -1
+	uint64_t inode;	     // of the target's file
+	uint64_t at;	     // the next byte to ask for
+	uint64_t most_zeros; // bytes of zeros that one request may cover
 	uint64_t differing;
 	uint32_t asked;	       // requests under way
 	int moved, other_size; // the file changed or vanished meanwhile; the two sizes differed

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -91,6 +92,18 @@ def test_a_huge_sparse_file_stays_sparse_and_costs_nothing(pair: tuple[Path, Pat
     run(source, target)
     assert (target / "sparse").stat().st_size == 1 << 39
     assert verify(source, target) == set()
+
+
+def test_empty_files_of_the_greatest_size_take_no_time(pair: tuple[Path, Path]) -> None:
+    """Any user can make them. With one request for each 256 MiB they would take minutes."""
+    source, target = pair
+    for number in range(100):
+        (source / str(number)).touch()
+        os.truncate(source / str(number), (1 << 44) - 4096)
+    began = time.monotonic()
+    run(source, target)
+    assert verify(source, target) == set()
+    assert time.monotonic() - began < 20
 
 
 def test_a_hole_that_was_punched_is_punched_at_the_target(pair: tuple[Path, Path]) -> None:
