@@ -10,6 +10,25 @@
 // Most bytes of one copy, because writers of both files wait for it.
 #define MAX_COPY (16ull << 20)
 
+// An fallocate() that runs out of room has done a part of its work, which the peer would not get: ext4 has made the
+// file longer, and ext4 and XFS have zeroed data. So this takes the room first, which changes nothing that can be read.
+static int allocate(struct mirror *fs, const struct inode *inode, int fd, const struct fuse_fallocate_in *in)
+{
+	off_t offset = (off_t)in->offset, length = (off_t)in->length;
+	int error;
+
+	if (!(in->mode & FALLOC_FL_PUNCH_HOLE) && fallocate(fd, FALLOC_FL_KEEP_SIZE, offset, length))
+		return -errno;
+	if (in->mode == FALLOC_FL_KEEP_SIZE || !fallocate(fd, (int)in->mode, offset, length))
+		return 0;
+	error = -errno;
+	if ((error == -ENOSPC || error == -EDQUOT) && !inode->excluded) { // only a resync can find what was done
+		HOLD_LOCK(&fs->stream_lock);
+		peer_lost(fs, EIO, "this node's disk became full in the middle of an fallocate");
+	}
+	return error;
+}
+
 static int allocate_range(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -27,7 +46,7 @@ static int allocate_range(struct worker *worker, struct inode *inode, struct op 
 		drop_privileges(worker, inode);
 	{
 		HOLD_WRITE_LOCK(inode_stripe(fs, inode));
-		error = fallocate(fd, (int)in->mode, (off_t)in->offset, (off_t)in->length) ? -errno : 0;
+		error = allocate(fs, inode, fd, in);
 		if (!error)
 			stream_change(fs, &change);
 	}
