@@ -18,6 +18,7 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
+from farmd.mirror.node.deadlock import DeadlockWatch
 
 ANSWER_S = 30.0
 END_S = 5.0
@@ -34,6 +35,8 @@ class ChildProcess:
     def __init__(self, process: subprocess.Popen[bytes], line: Line) -> None:
         self._process, self._line = process, line
         self.on_event: Callable[[Message], None] = lambda _: None
+        self.deadlock_s: float | None = None
+        """Seconds of a deadlock after which the child is killed; None: it is not watched."""
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
         self._waker = asyncio.create_task(self._keep_running())
@@ -99,11 +102,11 @@ class ChildProcess:
         self._reaped.set()
 
     async def _keep_running(self) -> None:
-        """Continue the child if it stays stopped.
+        """Continue the child if it stays stopped, and kill it if it is deadlocked.
 
         Nobody else would notice: the agent still answers the peer, so both nodes say "in sync" while programs hang.
         """
-        is_stopped, for_s = False, 0
+        is_stopped, for_s, watch = False, 0, DeadlockWatch(self.pid)
         with contextlib.suppress(ChildProcessError):  # It has ended.
             while True:
                 await asyncio.sleep(1)
@@ -113,6 +116,9 @@ class ChildProcess:
                 if is_stopped and for_s >= STOPPED_S:
                     _log.warning("a signal has stopped %s (process %d); the agent continues it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGCONT)
+                if self.deadlock_s is not None and watch.look() > self.deadlock_s:
+                    _log.error("%s (process %d) is deadlocked; the agent kills it", _NAME, self.pid)
+                    os.kill(self.pid, signal.SIGKILL)
 
     async def _read(self) -> None:
         try:

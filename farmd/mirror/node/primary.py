@@ -95,6 +95,8 @@ class PrimarySide:
         """Mount the directory for applications. Raises FarmError."""
         child = await self._take_child()
         child.on_event = lambda event: self._on_event(child, event)
+        # Longer than changes may wait for the peer's disk, then for the arbiter, and for the last round of a resync.
+        child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
         settings = {
             "backing": through(self._root),
             "mount_point": str(self._folder / directories.POINT),

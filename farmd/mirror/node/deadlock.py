@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
+
+The threads that take the kernel's requests and the agent's orders are idle in read(2), not on a lock. If one of them
+sleeps on a lock, some other thread must be at work, or the peer is awaited, and that wait has a limit.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+_SERVING = "mirror-fuse"
+"""The name of the threads that take the kernel's requests (`cext/mirror/device.c`)."""
+_AT_WORK = ("R", "D")
+"""The states of a thread that computes, and of one that waits for a disk."""
+
+
+class DeadlockWatch:
+    """Looks at the threads of one process."""
+
+    def __init__(self, pid: int) -> None:
+        self._tasks = Path(f"/proc/{pid}/task")
+        self._looks: dict[tuple[str, str], int] = {}
+        """For each sleep on a lock: in how many looks no thread was at work."""
+
+    def look(self) -> int:
+        """Return in how many looks one thread has slept on a lock without waking, while no thread was at work."""
+        sleeps, is_at_work = [], False
+        with suppress(OSError):  # A thread has ended. Then the process was not idle.
+            for thread in self._tasks.iterdir():
+                lines = (thread / "status").read_text().splitlines()
+                facts = dict(line.split(":\t", 1) for line in lines if ":\t" in line)
+                is_at_work |= facts["State"].startswith(_AT_WORK)
+                serves = facts["Name"] == _SERVING or facts["Pid"] == facts["Tgid"]
+                if serves and "futex" in (thread / "wchan").read_text():
+                    sleeps.append((thread.name, facts["voluntary_ctxt_switches"]))
+            self._looks = {sleep: self._looks.get(sleep, 0) + (not is_at_work) for sleep in sleeps}
+        return max(self._looks.values(), default=0)
