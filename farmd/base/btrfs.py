@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import fcntl
 import os
+import stat
 import struct
 from pathlib import Path
 
 from farmd.base import handles, libc
+from farmd.base.walk import names_below
 
 _MAGIC, _FS_INFO = 0x9123683E, 0x8400941F
 _GET_FLAGS, _SET_FLAGS, _IN_PLACE = 0x80086601, 0x40086602, 0x00800000
@@ -53,17 +55,21 @@ def subvolume_below(directory: Path) -> Path | None:
     if not has(directory):
         return None
     device = directory.stat().st_dev
-    for folder, below, _ in os.walk(directory):
-        for other in [Path(folder, name) for name in below if Path(folder, name).lstat().st_dev != device]:
-            if not is_mount_point(other):
-                return other
-            below.remove(other.name)
+    for path, about in names_below(directory, enters=lambda about: about.st_dev == device):
+        if stat.S_ISDIR(about.st_mode) and about.st_dev != device and not is_mount_point(Path(path)):
+            return Path(path)
     return None
 
 
 def is_in_place(fd: int) -> bool:
     """Whether a file on Btrfs is overwritten in place; of a folder: whether new files in it are. Raises OSError."""
     return bool(_flags(fd) & _IN_PLACE)
+
+
+def overwrite_in_place(fd: int) -> None:
+    """Let an empty file be overwritten without new room later, as on other file systems. Raises OSError."""
+    if has(fd):
+        set_in_place(fd, True)
 
 
 def set_in_place(fd: int, wanted: bool) -> None:

@@ -30,6 +30,7 @@ from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
 from farmd.base.handles import scoped
 from farmd.base.phrases import in_bytes
+from farmd.base.walk import names_below
 from farmd.host import command, systemd
 from farmd.host.cgroups import group_of, mount
 
@@ -98,12 +99,11 @@ def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:
     """The bytes that the files in `folders` use. After `within_s` seconds, the sum so far."""
     end_s, used = time.monotonic() + within_s, 0
     for folder in {os.path.realpath(one) for one in folders}:
-        for place, _, files in os.walk(folder):
+        for _, about in names_below(folder):
             if time.monotonic() > end_s:
                 return used
-            for name in files:
-                with suppress(OSError):
-                    used += os.lstat(os.path.join(place, name)).st_blocks * 512
+            if not stat.S_ISDIR(about.st_mode):
+                used += about.st_blocks * 512
     return used
 
 

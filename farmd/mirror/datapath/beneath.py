@@ -14,6 +14,7 @@ import errno
 import os
 import struct
 import time
+from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.handles import OpenFd, scoped
@@ -128,3 +129,50 @@ def open_below(root: int, path: bytes, flags: int) -> int:
 def open_regular(folder: int, name: bytes, flags: int) -> int:
     """Open `name` in `folder` if it is a regular file. Raises OSError: EINVAL for a link, a device and all else."""
     return checked(library()[1].mirror_open_regular(folder, name, flags))
+
+
+def remove_tree(path: Path) -> None:
+    """`remove_at` for a path. Raises OSError, but not if nothing is there."""
+    with UnlessGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
+        remove_at(folder, os.fsencode(path.name))
+
+
+def remove_at(folder: int, name: bytes) -> None:
+    """Remove a name and all below it. Never follows a symlink or enters another mount. Raises OSError.
+
+    Any user can nest folders without limit. So this does not recurse, and keeps only one folder open.
+    """
+    fd, left = os.dup(folder), [name]
+    above: list[tuple[os.stat_result, list[bytes]]] = []
+    try:
+        while left or above:
+            if not left:
+                parent, left = above.pop()
+                fd = _instead(fd, os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=fd))
+                if not os.path.samestat(os.fstat(fd), parent):
+                    raise OSError(errno.EBUSY, "a folder was moved while it was being removed")
+                os.rmdir(left.pop(), dir_fd=fd)
+            elif _unlinked(fd, left[-1]):
+                left.pop()
+            else:
+                above.append((os.fstat(fd), left))
+                fd = _instead(fd, open_below(fd, left[-1], os.O_RDONLY | os.O_DIRECTORY))
+                left = list(map(os.fsencode, os.listdir(fd)))
+    finally:
+        os.close(fd)
+
+
+def _instead(old: int, new: int) -> int:
+    os.close(old)
+    return new
+
+
+def _unlinked(folder: int, name: bytes) -> bool:
+    """Remove the name, unless it is a folder. Returns whether it is gone."""
+    try:
+        os.unlink(name, dir_fd=folder)
+    except IsADirectoryError:
+        return False
+    except FileNotFoundError:
+        pass
+    return True

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,7 +24,9 @@ from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, KernelError, Refused, reason
 from farmd.base.handles import scoped
 from farmd.base.phrases import in_bytes
+from farmd.base.walk import names_below
 from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
 
 PACKING, UNPACKING = "packing", "unpacking"
@@ -106,16 +109,13 @@ def _remove_copies(backing: Path, folder: Path) -> None:
         raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
-        if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path)
-        else:
-            path.unlink()
+        remove_tree(path)
     sync_folder(backing)
 
 
 def _check_room(source: Path, target: Path) -> None:
     """Raise Refused if the file system of `target` is too small for the files of `source`."""
-    found = (os.lstat(os.path.join(place, name)) for place, _, names in os.walk(source) for name in names)
+    found = (about for _, about in names_below(source) if not stat.S_ISDIR(about.st_mode))
     needed = int(_SPARE * 512 * sum({about.st_ino: about.st_blocks for about in found}.values()))
     disk = os.statvfs(target)
     if (room := disk.f_bavail * disk.f_frsize) < needed:

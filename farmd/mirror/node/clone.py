@@ -10,7 +10,6 @@ import contextlib
 import errno
 import fcntl
 import os
-import shutil
 import stat
 import time
 from collections import Counter
@@ -22,6 +21,7 @@ from farmd.base.durable import write_all
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 from farmd.mirror.resync.attributes import give_owner_and_mode
@@ -58,7 +58,7 @@ class DirectoryClone:
         for path in self._known:  # They are gone.
             # What was in a former folder went with it. A link in its place would lead out of the clone.
             if (above := found.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
-                _remove(self.place / path)
+                remove_tree(self.place / path)
         self._known = found
 
     def _walk(self) -> Iterator[tuple[str, os.stat_result]]:
@@ -79,7 +79,7 @@ class DirectoryClone:
     def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> None:
         source, target = self._source / path, self.place / path
         if is_new and path:
-            _remove(target)
+            remove_tree(target)
         try:
             if stat.S_ISDIR(about.st_mode):
                 target.mkdir(exist_ok=True)
@@ -180,11 +180,3 @@ def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
             if data != os.pread(new.fileno(), len(data), at):
                 os.pwrite(new.fileno(), data, at)
             at += len(data)
-
-
-def _remove(path: Path) -> None:
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-        return
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-        path.unlink()

@@ -16,7 +16,6 @@ import asyncio
 import fcntl
 import json
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -32,6 +31,7 @@ from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
+from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
@@ -173,8 +173,7 @@ async def _round(clones: list[DirectoryClone], nice: int) -> float:
 
 def _throw_away(config: MirrorConfig) -> None:
     for each in config.directories:
-        if os.path.lexists(place := beside(each, _CLONE)):
-            shutil.rmtree(place)
+        remove_tree(beside(each, _CLONE))
 
 
 if __name__ == "__main__":

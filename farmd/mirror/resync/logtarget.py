@@ -28,6 +28,7 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _MOST_MISSING = 100
 """One answer names at most this many files that the target lacks."""
 _MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
+_MOST_PATH_CHARS = 200
 
 
 class LogResyncTarget:
@@ -83,7 +84,12 @@ class LogResyncTarget:
                 return
             if op not in self._acts:
                 raise ValueError(f"the primary may not send frame {op}")
-            self._acts[op](meta, data)
+            try:
+                self._acts[op](meta, data)
+            except OSError as error:
+                if "p" in meta:  # Name the file: it may be one that this file system cannot hold.
+                    error.filename = os.fsdecode(bytes.fromhex(meta["p"]))[-_MOST_PATH_CHARS:]
+                raise
 
     # ---- names ----
 
@@ -108,7 +114,7 @@ class LogResyncTarget:
             for name in map(os.fsencode, os.listdir(fd)):
                 if name not in names and not excludes(self._excluded, join(path, name)):
                     self._forget_folder()
-                    _remove_at(fd, name)
+                    beneath.remove_at(fd, name)
 
     def _make_special(self, meta: Meta, _: bytes) -> None:
         path, mode = self._path(meta["p"]), int(meta["mode"])
@@ -261,7 +267,7 @@ class LogResyncTarget:
         st = self._stat(path)
         if st is not None:
             parent = self._parent(path)
-            _remove_at(parent, _name(path))
+            beneath.remove_at(parent, _name(path))
             if stat.S_ISDIR(st.st_mode):
                 self._forget_folder()
 
@@ -291,16 +297,3 @@ class LogResyncTarget:
 
 def _name(path: bytes) -> bytes:
     return os.path.basename(path)
-
-
-def _remove_at(folder: int, name: bytes) -> None:
-    """Remove a name and all below it. Never follows a symlink or enters another mount."""
-    try:
-        os.unlink(name, dir_fd=folder)
-    except FileNotFoundError:
-        pass
-    except (IsADirectoryError, PermissionError):
-        with handles.scoped(beneath.open_below(folder, name, _DIRECTORY)) as fd:
-            for child in os.listdir(fd):
-                _remove_at(fd, os.fsencode(child))
-        os.rmdir(name, dir_fd=folder)
