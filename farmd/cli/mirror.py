@@ -228,7 +228,7 @@ def swap(session: Session, name: NameArgument, force: ForceOption = False) -> No
     """On the primary: make the other node primary instead. Nothing is lost."""
     _order(session, name, "swap", {"force": force})
     client = _client(session)
-    if not wait_until(lambda: bool(client.mirror(name).data["peer"]["primary"]), _START_S):
+    if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         cause = "the other node has not said that it is primary"
         raise TimedOut(f"swap of {name}", cause, f"See `farmctl mirror status {name}` there")
 

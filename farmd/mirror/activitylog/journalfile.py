@@ -9,6 +9,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from farmd.base import btrfs
 from farmd.base.durable import sync_folder, write_all
 from farmd.base.handles import scoped
 from farmd.mirror.activitylog import journal
@@ -102,6 +103,7 @@ def _make(path: Path) -> None:
     """Fill the file with zeros, so that no later write needs new room. Rename it into place when it is durable."""
     new = path.with_name(f"{path.name}.new")
     with scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)) as fd:
+        btrfs.overwrite_in_place(fd)
         zeros = bytes(1 << 20)
         for offset in range(0, 2 * HALF_BYTES, len(zeros)):
             write_all(fd, zeros, offset)

@@ -27,6 +27,8 @@ A hostile receiver can put anything there. So others follow no name in it, and o
 """
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
+_NO_INODES = 100
+"""With fewer free inodes, too, or 1 % on a small disk. Btrfs has no such limit, and reports 0 of 0."""
 _LOOK_S = 1.0
 
 
@@ -51,6 +53,7 @@ class RecordFile:
             step = f"Bring this node back as a new one: `farmctl mirror remove {name}`, create it again, and start it"
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
         if not data:
+            btrfs.overwrite_in_place(self._fd)
             sync_folder(path.parent)
         self.record: MirrorRecord | None = found[0] if found else None
         self._counter = found[1] if found else 0
@@ -128,6 +131,8 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 def _has_no_room(place: Path) -> bool:
     disk = os.statvfs(place)
+    if disk.f_ffree < min(_NO_INODES, disk.f_files // 100):
+        return True
     # Root may use all free blocks of an ext4. On Btrfs `f_bfree` includes blocks that are reserved for metadata.
     return _is_too_little(disk.f_bavail if btrfs.has(place) else disk.f_bfree, disk)
 

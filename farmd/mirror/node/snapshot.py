@@ -18,7 +18,6 @@ import fcntl
 import hashlib
 import itertools
 import os
-import shutil
 import socket
 import stat
 import subprocess
@@ -33,10 +32,11 @@ from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath.beneath import UnlessGone, open_regular, sync_file_system
+from farmd.mirror.datapath.beneath import UnlessGone, open_regular, remove_tree, sync_file_system
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.disk import RECEIVER_FOLDER
+from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
@@ -59,6 +59,8 @@ class CopySnapshot:
         """This file holds the record that the copy had before the resync. It is emptied before anything changes."""
         self._fingerprint = folder / "whole.sum"
         self._work: asyncio.Task[None] | None = None
+        self._awaited: Generation | None = None
+        """A resync could not begin, because the snapshot of this generation was still being made."""
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""
@@ -92,11 +94,14 @@ class CopySnapshot:
         if not record.consistent:
             return
         self.begin_change()
+        if record.generation == self._awaited:
+            return  # The copy is unchanged, and the next try needs this snapshot. A new one would be late again.
         self.lost = ""
-        if self._path.exists():
-            self._path.unlink()
+        if self._path.exists() or self._awaited is not None:
+            self._path.unlink(missing_ok=True)
             sync_folder(self._folder)
             self._begin(self._remove)
+        self._awaited = None
 
     async def make(self, record: MirrorRecord | None) -> bool:
         """Make a snapshot of the copy, which `record` describes. If `record` is None, the copy is not whole: make none.
@@ -105,11 +110,18 @@ class CopySnapshot:
         snapshot can be made, because the resync is more important.
         """
         if record is not None:
-            replace_file(self.before, encode_slot(record, 0))
-            self._begin(lambda: self._make(record))
+            self.begin_change()
+            with suppress(OSError):  # as on a full disk; then the copy counts as half-synced from now on
+                replace_file(self.before, encode_slot(record, 0))
+            if record.generation != self._awaited:
+                self._awaited = record.generation
+                self._begin(lambda: self._make(record))
         if self._work is not None:
             await asyncio.wait({self._work}, timeout=_WAIT_S)
-        return self._work is None or self._work.done()
+            if not self._work.done():
+                return False
+        self._awaited = None
+        return True
 
     async def look(self) -> None:
         """For the status: see whether the snapshot is as it was made. A big snapshot is not looked at every time."""
@@ -199,7 +211,8 @@ class CopySnapshot:
         self._fingerprint.unlink(missing_ok=True)
         self._is_damaged, self.lost = False, ""
         for place in self._places:
-            shutil.rmtree(place, ignore_errors=True)
+            with suppress(OSError):
+                remove_tree(place)
 
     def _restore(self) -> None:
         self._refuse_if_damaged()
@@ -255,7 +268,7 @@ def _clear_names(source: Path, target: Path) -> None:
             if not stat.S_ISDIR((target / path).lstat().st_mode):
                 (target / path).unlink()
             elif not stat.S_ISDIR(about.st_mode):
-                shutil.rmtree(target / path)
+                remove_tree(target / path)
 
 
 def _read(path: Path) -> MirrorRecord | None:

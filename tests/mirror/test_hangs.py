@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What once stopped a mirror for good: a deadlock, folders that a user has nested without limit, a slow snapshot."""
+
+from __future__ import annotations
+
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from farmd.base.handles import scoped
+from tests.mirror.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.test_disks import write
+from tests.mirror.test_sharing import DISKS, Btrfs, run
+from tests.mirror.writing import until
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+DEADLOCK_S = 8
+"""What the agent makes of the times in `impatient`."""
+
+LOCKS_TWICE = """
+from farmd.mirror.activitylog.logkeeper import LogKeeper
+
+def _apply(keeper, event, apply=LogKeeper._apply):
+    if event.name == b"deadly":
+        keeper._lock.acquire()
+    return apply(keeper, event)
+
+LogKeeper._apply = _apply
+"""
+
+
+def impatient(tag: str) -> TwoNodes:
+    return TwoNodes(tag, disks={1: "128M"}, peer_timeout_s=1.0, hold_s=2.0, freeze_s=1.0)
+
+
+def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> None:
+    with ThreadPoolExecutor(1) as program, mutated(tmp_path, LOCKS_TWICE), impatient("hdl") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "before", b"committed")
+        hanging = program.submit((one.data / "deadly").mkdir)
+        assert isinstance(hanging.exception(6 * DEADLOCK_S), OSError)
+        one.wait("naming the way out", lambda status: "promote the other node" in status["trouble"])
+        assert "is deadlocked" in one.log()
+        two.ctl("promote")
+        assert (two.data / "before").read_bytes() == b"committed"
+
+
+def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> None:
+    """One thread waits to write the journal. The others sleep on locks meanwhile."""
+    with ThreadPoolExecutor(1) as program, impatient("hsd") as nodes:
+        one = nodes.one
+        begin(nodes)
+        data_path, new = one.data_path_pid(), one.data / "new"
+        run("fsfreeze", "--freeze", one.home)
+        try:
+            waiting = program.submit(new.mkdir)
+            time.sleep(2 * DEADLOCK_S)
+            assert not waiting.done()
+        finally:
+            run("fsfreeze", "--unfreeze", one.home)
+        waiting.result(60)
+        assert one.data_path_pid() == data_path
+        equal(nodes, one)
+
+
+def nest(top: Path, name: str, depth: int) -> None:
+    top.mkdir()
+    fd = os.open(top, os.O_RDONLY)
+    for _ in range(depth):
+        with scoped(fd) as above:
+            os.mkdir(name, dir_fd=above)
+            fd = os.open(name, os.O_RDONLY, dir_fd=above)
+    os.close(fd)
+
+
+@pytest.mark.parametrize(("name", "depth"), [("d", 1100), ("d" * 255, 20)], ids=["deep", "long"])
+def test_nested_folders_hinder_neither_a_start_nor_a_resync(name: str, depth: int) -> None:
+    """On Btrfs a start looks for subvolumes, and a resync makes a snapshot and removes it."""
+    with TwoNodes("hnf", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        nest(one.data / "nest", name, depth)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        (one.data / "nest" / name).rename(one.data / "moved")
+        run("rm", "-r", one.data / "moved")
+        two.ctl("start")
+        equal(nodes, one)
+        until("the snapshot is gone", lambda: not (two.home / ".data.farmd-whole").exists())
+
+
+SLOW_SNAPSHOT = """
+import time
+from farmd.mirror.node import snapshot
+
+def share_tree(*places, share=snapshot.share_tree):
+    time.sleep(3 * snapshot._WAIT_S)
+    share(*places)
+
+snapshot.share_tree = share_tree
+"""
+
+
+def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> None:
+    """As with many files. The primary tries again meanwhile, and no try may begin the snapshot anew."""
+    with mutated(tmp_path, SLOW_SNAPSHOT), TwoNodes("hss", disks=DISKS, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        write(one.data / "meanwhile", b"committed")
+        two.ctl("start")
+        equal(nodes, one)
+        until("the snapshot is gone", lambda: not (two.home / ".data.farmd-whole").exists())

@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Disks that have no room in less usual ways: for an fallocate, for inodes, for attributes, for a node's own files."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.power import Disk
+from tests.mirror.test_disks import write
+from tests.mirror.test_sharing import Btrfs, Xfs, run
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+DISKS = {1: "320M", 2: "320M"}
+
+
+@pytest.mark.parametrize("options", [(), ("--zero-range", "--keep-size")], ids=["longer", "zeroed"])
+def test_an_fallocate_that_finds_no_room_leaves_both_copies_equal(options: tuple[str, ...]) -> None:
+    with TwoNodes("nfa", disks=DISKS) as nodes:
+        one = nodes.one
+        begin(nodes)
+        write(one.data / "table", b"x" * 100_000)
+        command = ["fallocate", *options, "--length", "1G", str(one.data / "table")]
+        assert "No space left" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+        equal(nodes, one)
+        assert one.status()["generation"].startswith("1-"), "the peer was not dropped"
+
+
+class FewInodes(Disk):
+    def make(self) -> None:
+        self.point.mkdir()
+        run("truncate", "-s", self._size, self.image)
+        run("mkfs.ext4", "-q", "-b", "4096", "-N", "300", self.image)
+        self.mount()
+
+
+def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
+    with TwoNodes("nin", disks={2: "128M"}, disk=FewInodes, peer_timeout_s=2.0) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        for number in range(400):
+            write(one.data / str(number), b"x")
+        one.wait("careful", lambda status: "disk of node 2 is full" in status["why"], 30)
+        assert two.status()["uptodate"]
+
+
+def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
+    """XFS takes 64 KiB in an attribute, ext4 one block."""
+
+    def disk(image: Path, point: Path, size: str) -> Disk:
+        return (Xfs if image.name == "disk1" else Disk)(image, point, size)
+
+    with TwoNodes("nxa", disks=DISKS, disk=disk, peer_timeout_s=2.0) as nodes:
+        one = nodes.one
+        begin(nodes)
+        write(one.data / "odd", b"x")
+        os.setxattr(one.data / "odd", "user.large", bytes(20_000))
+        one.wait("naming it", lambda status: "'odd'" in status["trouble"], 40)
+        (one.data / "odd").unlink()
+        equal(nodes, one)
+
+
+def test_a_node_follows_although_its_own_folder_is_full() -> None:
+    """Its copy is on another disk, which has room."""
+    nodes = TwoNodes("nfo")
+    one, two = nodes.nodes
+    one.state.mkdir(parents=True)
+    run("mount", "-t", "tmpfs", "-o", "size=40m", "state", one.state)
+    try:
+        with nodes:
+            begin(nodes)
+            with pytest.raises(OSError, match="No space left"):
+                (one.state / "ballast").write_bytes(bytes(40 << 20))
+            one.ctl("swap")
+            write(two.data / "after", b"committed")
+            equal(nodes, two)
+    finally:
+        run("umount", "-l", one.state)
+        run("rm", "-rf", "--one-file-system", nodes.base)
+
+
+def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
+    """Btrfs needs new room to overwrite a file, unless it is told otherwise while the file is empty."""
+    with TwoNodes("nbt", disks={2: "320M"}, disk=Btrfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "before", b"committed")
+        with (two.home / "ballast").open("wb", buffering=0) as ballast:
+            for step in (1 << 20, 4096, 4096):
+                with suppress(OSError):
+                    while True:
+                        ballast.write(bytes(step))
+                os.fsync(ballast.fileno())
+        one.kill()
+        two.ctl("promote")
+        assert (two.data / "before").read_bytes() == b"committed"
