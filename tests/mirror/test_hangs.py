@@ -11,6 +11,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.handles import scoped
+from farmd.base.walk import names_below
+from farmd.mirror.datapath.beneath import remove_tree
+from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, run
@@ -68,30 +71,36 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
         equal(nodes, one)
 
 
-def nest(top: Path, name: str, depth: int) -> None:
+def nest(top: Path, depth: int) -> None:
     top.mkdir()
     fd = os.open(top, os.O_RDONLY)
     for _ in range(depth):
         with scoped(fd) as above:
-            os.mkdir(name, dir_fd=above)
-            fd = os.open(name, os.O_RDONLY, dir_fd=above)
+            os.mkdir("d", dir_fd=above)
+            fd = os.open("d", os.O_RDONLY, dir_fd=above)
     os.close(fd)
 
 
-@pytest.mark.parametrize(("name", "depth"), [("d", 1100), ("d" * 255, 20)], ids=["deep", "long"])
-def test_nested_folders_hinder_neither_a_start_nor_a_resync(name: str, depth: int) -> None:
-    """On Btrfs a start looks for subvolumes, and a resync makes a snapshot and removes it."""
-    with TwoNodes("hnf", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
-        nest(one.data / "nest", name, depth)
-        two.ctl("stop")
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        (one.data / "nest" / name).rename(one.data / "moved")
-        run("rm", "-r", one.data / "moved")
-        two.ctl("start")
-        equal(nodes, one)
-        until("the snapshot is gone", lambda: not (two.home / ".data.farmd-whole").exists())
+def test_a_resync_removes_folders_however_deep_they_are_nested() -> None:
+    with LogPair() as pair:
+        (pair.mount / "gone").mkdir()
+        pair.fail_back()
+        pair.part()
+        nest(pair.copy / "gone/nest", 1100)  # as if it had been replicated, which takes long
+        (pair.mount / "gone").rmdir()
+        pair.fail_back()
+        assert not (pair.copy / "gone").exists()
+
+
+def test_nested_folders_are_walked_and_removed(tmp_path: Path) -> None:
+    """As for a snapshot, a trial and an image."""
+    nest(tmp_path / "nest", 1100)
+    (tmp_path / "kept").mkdir()
+    (tmp_path / "kept/file").touch()
+    (tmp_path / "nest/d/link").symlink_to(tmp_path / "kept")
+    assert sum(1 for _ in names_below(tmp_path / "nest")) == 1101
+    remove_tree(tmp_path / "nest")
+    assert [path.name for path in sorted(tmp_path.rglob("*"))] == ["kept", "file"]
 
 
 SLOW_SNAPSHOT = """
