@@ -35,7 +35,7 @@ def without_register(peer: str, mirror: MirrorConfig) -> Obstacle | None:
     return Obstacle(why, f"Make sure that it is switched off, then take over: run {promote_order(mirror.name)}")
 
 
-def way_round(name: str, refusal: FarmError) -> str:
+def step_after_refusal(name: str, refusal: FarmError) -> str:
     """The next step that promotes this mirror despite `refusal`; "" if the refusal cannot be overridden."""
     step = refusal.next_step.removesuffix(option_to(refusal.accept))
     return f"{step}: run {promote_order(name, refusal.accept)}" if refusal.accept else ""
@@ -74,9 +74,10 @@ def _way_out(status: Mapping[str, Any]) -> str:
         return "Mend that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
-    can_go_back = status.get("can_go_back", "--accept stale" in status.get("why", ""))  # Older agents lack the key.
+    # Older agents lack the key.
+    has_whole_state = status.get("has_whole_state", "--accept stale" in status.get("why", ""))
     accept, loss = (
-        ("stale", "") if can_go_back else ("inconsistent", ", though the files here are a mixture of old and new")
+        ("stale", "") if has_whole_state else ("inconsistent", ", though the files here are a mixture of old and new")
     )
     last = f"Only if that server is lost for good, run {promote_order(status['name'], accept)}{loss}"
     return f"Start the other server: this copy waits for it. {last}"

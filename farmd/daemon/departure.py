@@ -93,7 +93,7 @@ class Departure:
         await self._has_looked.wait()
         return self._is_drained
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume a departure that a restart of farmd has just interrupted."""
         with suppress(OSError, ValueError):
             mark = self._mark.read_text()

@@ -138,7 +138,7 @@ class LocalFarm:
 
     async def run(self) -> None:
         """Serve until cancelled, or until this node has left the farm."""
-        self.backend.departure.go_on()
+        self.backend.departure.resume()
         await self._serve_health()
         metrics = await self._serve_metrics()
         try:

@@ -39,7 +39,7 @@ class FormerMirrors:
     def names(self) -> list[str]:
         """Mirrors of modules that were removed. A module whose folder is merely missing does not count."""
         found = []
-        for name in set(self._mirrors.kept(self._keys)).difference(self._known):
+        for name in set(self._mirrors.of_modules(self._keys)).difference(self._known):
             with suppress(NotFound):
                 modulestore.earlier(self._farm_toml, name)
                 found.append(name)
@@ -67,7 +67,7 @@ class FormerMirrors:
         was = memory.load(self._folder / name)
         if not (was.wanted or was.trouble):  # An application that failed as a module may have run well before.
             return []
-        status = await self._mirrors.look(name)
+        status = await self._mirrors.status(name)
         if status["role"] == "silent":
             raise TimedOut(f"mirror {name}", "it does not answer", "It is asked again")
         history = status.get("history", [])

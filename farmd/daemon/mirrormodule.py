@@ -22,7 +22,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.config.modulepair import has_arbiter
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.copyseen import BLANK, promote_order, seen_of, way_round, without_register
+from farmd.daemon.copyseen import BLANK, promote_order, seen_of, step_after_refusal, without_register
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.moduleplan import DECIDE, UNDECIDED
@@ -167,7 +167,7 @@ class MirrorModule:
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         with suppress(FarmError, OSError):  # `_start_mirror` reports what is wrong.
-            await self._mirrors.follow(self._mirror)
+            await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
         beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
         if self._config.delivery is Delivery.DIRECTED:
@@ -187,7 +187,7 @@ class MirrorModule:
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
-        copy = self._copy_of(await self._mirrors.look(self._mirror.name))
+        copy = self._copy_of(await self._mirrors.status(self._mirror.name))
         name = f"module {self._keeper.config.name}"
         if copy.role is not CopyRole.PRIMARY:
             raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run it on {self._peer.name}")
@@ -224,10 +224,10 @@ class MirrorModule:
         self.wake()
 
     async def _order_promote(self, accept: str) -> None:
-        status = await self._mirrors.look(self._mirror.name)
+        status = await self._mirrors.status(self._mirror.name)
         if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
             accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
-        await self._mirrors.direct(self._mirror.name, MirrorVerb.PROMOTE, {"accept": accept} if accept else {})
+        await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, {"accept": accept} if accept else {})
 
     async def _step(self) -> bool:
         """Ask the machine once, and carry out its commands. Returns whether the mirror got an order."""
@@ -243,7 +243,7 @@ class MirrorModule:
                     await self._direct(verb)
                 case AskForIt(if_idle=True):
                     with suppress(FarmError):
-                        await self._mirrors.direct(self._mirror.name, "ask-if-idle", {})
+                        await self._mirrors.order(self._mirror.name, "ask-if-idle", {})
                 case AskForIt():
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
@@ -277,16 +277,16 @@ class MirrorModule:
         except FarmError:
             if self._unanswered_requests > 1:
                 with suppress(FarmError):
-                    await self._mirrors.direct(self._mirror.name, "ask", {})
+                    await self._mirrors.order(self._mirror.name, "ask", {})
 
     async def _direct(self, verb: MirrorVerb) -> None:
         refusal = None
         try:
             # The application has ended: another process with open files there must not keep the module from serving.
             body = {"force": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
-            await self._mirrors.direct(self._mirror.name, verb, body)
+            await self._mirrors.order(self._mirror.name, verb, body)
         except FarmError as error:
-            refusal = Obstacle(error.cause, way_round(self._mirror.name, error))
+            refusal = Obstacle(error.cause, step_after_refusal(self._mirror.name, error))
         for news in self._machine.answered(time.monotonic(), refusal):
             if isinstance(news, TellPair):
                 self._tell(news.kind, news.text)
@@ -344,7 +344,7 @@ class MirrorModule:
 
     async def _tend_mirror(self) -> CopySeen:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
-        status = await self._mirrors.look(self._mirror.name)
+        status = await self._mirrors.status(self._mirror.name)
         if status["role"] == "stopped":
             if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._start_mirror()
@@ -396,10 +396,10 @@ class MirrorModule:
         self._start_at_s = time.monotonic() + _START_AGAIN_S
         trouble = ""
         try:
-            await self._mirrors.have(self._mirror)  # First, so that the application still serves meanwhile.
+            await self._mirrors.ensure(self._mirror)  # First, so that the application still serves meanwhile.
             await self._checkpoint.write()
             await self._keeper.clear()
-            await self._mirrors.keep(self._mirror)
+            await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
             trouble = f"its mirror does not start: {reason_and_file(error)}"
         if trouble and trouble != self._trouble:

@@ -68,8 +68,8 @@ class Mirrors(Part):
         self.endpoints = (
             ApiPath("/v1/mirrors", "MirrorList", self._list),
             ApiPath("/v1/mirrors", "Mirror", self._create, "POST"),
-            ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._status),
-            ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._order, "POST"),
+            ApiPath("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
+            ApiPath("/v1/mirrors/{name}/{verb}", "Operation", self._post_order, "POST"),
         )
         self._folder = folder
         self._launcher = launcher
@@ -105,23 +105,23 @@ class Mirrors(Part):
 
     async def show(self) -> PartStatus:
         """Every mirror of this server, and what is wrong with those that should run."""
-        found = await asyncio.gather(*(self.look(name) for name in self._names()))
+        found = await asyncio.gather(*(self.status(name) for name in self._names()))
         told = [{**one, "module": each["name"], **self._about(each, one)} for each in found for one in _problems(each)]
         return PartStatus(found, cast(list[ProblemData], told))
 
     # ---- for modules ----
 
-    async def have(self, config: MirrorConfig) -> None:
+    async def ensure(self, config: MirrorConfig) -> None:
         """Create this mirror unless it exists already. Do not start it."""
         if not (self._folder / config.name / FILE).exists():
             await asyncio.to_thread(self._make, await _with_real_paths(config))
 
-    async def keep(self, config: MirrorConfig) -> None:
+    async def keep_running(self, config: MirrorConfig) -> None:
         """Start a mirror that exists, and keep it running from now on."""
-        await self.follow(config)
+        await self.update(config)
         await self._start(config.name)
 
-    async def follow(self, config: MirrorConfig) -> None:
+    async def update(self, config: MirrorConfig) -> None:
         """Save `config` if it has changed. A running agent adopts only a new peer address or arbiter."""
         old = self._config(config.name)
         if old != (new := replace(config, directories=old.directories)):
@@ -131,7 +131,7 @@ class Mirrors(Part):
         """The mirror's own folder: its settings and state, not its replicated directories."""
         return self._folder / name
 
-    def kept(self, keys: Path) -> list[str]:
+    def of_modules(self, keys: Path) -> list[str]:
         """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
         found = []
         for name in self._names():
@@ -141,7 +141,7 @@ class Mirrors(Part):
 
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
-        if (await self.look(name))["role"] != "stopped":
+        if (await self.status(name))["role"] != "stopped":
             await self._stop(name, {})
         return not (await self._remove(name))["keeps_image"]
 
@@ -169,10 +169,10 @@ class Mirrors(Part):
             delete(folder)  # what a removal left when the power failed: the new mirror must not read it
         save(folder, config)
 
-    async def _status(self, request: Request) -> Mapping[str, Any]:
+    async def _get_status(self, request: Request) -> Mapping[str, Any]:
         """The status of one mirror, from its agent. Raises TimedOut if the agent does not answer in time."""
         name = self._name_in(request)
-        status = await self.look(name, within_s=_SINGLE_STATUS_S)
+        status = await self.status(name, within_s=_SINGLE_STATUS_S)
         if status["role"] == "silent":
             raise TimedOut(
                 f"mirror {name}",
@@ -181,7 +181,7 @@ class Mirrors(Part):
             )
         return status
 
-    async def _order(self, request: Request) -> Mapping[str, Any]:
+    async def _post_order(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
         body = (await Body.read(request, _FIELDS.get(verb, set()))).values
         if verb == "start":
@@ -195,7 +195,7 @@ class Mirrors(Part):
             return {**answer, "text": f"mirror {name} has stopped. {again} {steps}"}
         if verb == "remove":
             return await self._remove(name)
-        return await self.direct(name, verb, body)
+        return await self.order(name, verb, body)
 
     async def _start(self, name: str) -> Mapping[str, Any]:
         """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
@@ -208,7 +208,7 @@ class Mirrors(Part):
     async def _ready(self, name: str) -> Mapping[str, Any]:
         """Wait until the agent knows its role, and return its status."""
         for _ in range(round(_START_S / _LOOK_S)):
-            if (status := await self.look(name))["role"] not in ("starting", "silent"):
+            if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 return status
             await asyncio.sleep(_LOOK_S)
         raise TimedOut(f"mirror {name}", f"it is not ready after {_START_S:g} s", f"See `farmctl mirror status {name}`")
@@ -218,7 +218,7 @@ class Mirrors(Part):
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         try:
-            answer = await self.direct(name, "stop", body)
+            answer = await self.order(name, "stop", body)
         except DaemonUnreachable:
             if was_wanted:
                 return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
@@ -261,7 +261,7 @@ class Mirrors(Part):
         self._tell("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
-    async def direct(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
+    async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         try:
             answer = await self._process(name).ask("order", within_s=_ORDER_S, verb=verb, body=body)
@@ -276,7 +276,7 @@ class Mirrors(Part):
 
     # ---- one mirror ----
 
-    async def look(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
+    async def status(self, name: str, within_s: float = _STATUS_S) -> Mapping[str, Any]:
         """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
         wanted = self._is_wanted(name)
         process = self._process(name)
@@ -284,8 +284,8 @@ class Mirrors(Part):
             told = (await process.ask("status", within_s=within_s))["data"]
         except DaemonUnreachable:
             told = self._stopped(name)
-            if wanted and process.trouble:
-                told["why"] = process.trouble
+            if wanted:
+                told["why"] = process.trouble or "farmd is starting it. If that lasts, see `farmctl events`"
         except FarmError as error:
             told = self._stopped(name) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}

@@ -31,7 +31,7 @@ _TELLING = re.compile(
     r"emerg|error|fatal|alert|denied|in use|unknown|unrecognized|invalid|no such|cannot|failed", re.IGNORECASE
 )
 """Words that mark a log line as the reason why a service does not start."""
-_MOST_WORDS = 200
+_MOST_CHARACTERS = 200
 _PATH = re.compile(r"(?<![^\s'\"=;])/[^\s'\";]+")
 _VARIABLE = re.compile(r"\$+\{?\w+\}?|%\w")
 
@@ -143,7 +143,7 @@ def _programs(text: str) -> list[str]:
 async def _last_words(invocation: str) -> str:
     """Why a service ended, as it said itself in its last run; "" if it said nothing of that kind."""
     written = await _written(invocation, 30)
-    return next((line.strip()[:_MOST_WORDS] for line in written.splitlines() if _TELLING.search(line)), "")
+    return next((line.strip()[:_MOST_CHARACTERS] for line in written.splitlines() if _TELLING.search(line)), "")
 
 
 async def last_line(invocation: str) -> str:

@@ -132,7 +132,7 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
 
         run("sh", "-c", harm, two.home / ".data.farmd-whole")
 
-        status = two.wait("without a snapshot", lambda status: not status["can_go_back"], 10)
+        status = two.wait("without a snapshot", lambda status: not status["has_whole_state"], 10)
         assert "is kept" not in status["why"]
         assert ".data.farmd-whole" in status["why"]
         assert len(snapshot_events(two)) >= 1

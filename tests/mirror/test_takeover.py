@@ -60,7 +60,7 @@ def test_who_knows_that_the_primary_is_gone_promotes_at_once() -> None:
 
 def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None:
     """So a module's clients do not, either: its application has ended by then."""
-    lines = f"from farmd.mirror.node import primary\nprimary.DRAIN_S = {FAR_S}\n"
+    lines = f"from farmd.mirror.node import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("mts") as nodes:
         one, two = nodes.nodes
         begin(nodes)

@@ -49,8 +49,8 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
     monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
     _module_was_removed(tmp_path, before)
     kept = ["db"]
-    mirrors = AsyncMock(kept=lambda _: kept)
-    mirrors.look.return_value = {"role": "primary", "node": 1, "history": history}
+    mirrors = AsyncMock(of_modules=lambda _: kept)
+    mirrors.status.return_value = {"role": "primary", "node": 1, "history": history}
     refusals = [Refused("mirror db", "a shell is in it", "Leave it")]
 
     def drop(name: str) -> bool:
@@ -92,19 +92,19 @@ def test_after_a_reload_during_the_removal_the_application_starts_where_it_ran(
     monkeypatch.setattr(formermirrors, "_DROP_S", 0.0)
     _module_was_removed(tmp_path, RAN)
     kept = ["db"]
-    mirrors = AsyncMock(kept=lambda _: kept)
+    mirrors = AsyncMock(of_modules=lambda _: kept)
 
     def run_farmd() -> None:
         former = formermirrors.FormerMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", Mock())
         asyncio.run(former.drop())
 
-    mirrors.look.return_value = {"role": "waiting", "node": 1, "history": [{"node": 1 if was_primary else 2}]}
+    mirrors.status.return_value = {"role": "waiting", "node": 1, "history": [{"node": 1 if was_primary else 2}]}
     mirrors.drop.side_effect = asyncio.CancelledError
     with pytest.raises(asyncio.CancelledError):
         run_farmd()
     assert not units.start.called
 
-    mirrors.look.return_value = {"role": "stopped", "node": 1}
+    mirrors.status.return_value = {"role": "stopped", "node": 1}
     mirrors.drop.side_effect = lambda _: bool(kept.pop())
     run_farmd()
     assert units.start.called == was_primary

@@ -387,7 +387,7 @@ def test_a_primary_that_loses_the_claim_steps_down_at_once() -> None:
 
     assert [each for each in commands if isinstance(each, SetGate | StopServing)] == [
         SetGate(AckGate.CLOSED),
-        StopServing(drain=False),
+        StopServing(when_idle=False),
     ]
     assert node.phase is MirrorPhase.WAITING
 
@@ -396,8 +396,8 @@ def test_operations_hang_no_longer_than_the_configured_time() -> None:
     node = _synced()
     node.handle(0, PeerLost(1))
 
-    assert StopServing(drain=False) not in node.tick(SETTINGS.step_down_ns - 1)
-    assert StopServing(drain=False) in node.tick(SETTINGS.step_down_ns)
+    assert StopServing(when_idle=False) not in node.tick(SETTINGS.step_down_ns - 1)
+    assert StopServing(when_idle=False) in node.tick(SETTINGS.step_down_ns)
 
 
 # ---- orders that come at a bad moment ----
@@ -410,7 +410,7 @@ def test_who_is_to_resign_at_the_end_of_a_resync_waits_for_the_peers_answer(orde
     assert not {StopServing, OrderRefused} & set(_kinds(node.handle(0, Ordered(order))))
     assert "resigning" in _refusal(node.handle(0, Ordered(Demote())))
 
-    assert StopServing(drain=True) in node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
+    assert StopServing(when_idle=True) in node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     node.handle(0, ServingEnded())
     commands = node.handle(0, CheckpointEnded(1))
     assert SendToPeer(1, Resigned(node.record.generation, handover=False)) in commands
@@ -426,7 +426,7 @@ def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_copy_would_be_refused
     assert StopServing not in _kinds(node.handle(0, Ordered(Stop())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 3))))
     assert (Done in _said(commands), StopServing in _kinds(commands)) == (True, False)
-    assert StopServing(drain=True) in node.handle(0, PeerSaid(2, Consistent(claim.new)))
+    assert StopServing(when_idle=True) in node.handle(0, PeerSaid(2, Consistent(claim.new)))
 
 
 def test_a_stop_does_not_wait_for_ever_for_an_arbiter_that_is_gone() -> None:
@@ -436,7 +436,7 @@ def test_a_stop_does_not_wait_for_ever_for_an_arbiter_that_is_gone() -> None:
     node.handle(0, Ordered(Stop()))
 
     now_ns, commands = 0, list[Command]()
-    while StopServing(drain=True) not in commands:
+    while StopServing(when_idle=True) not in commands:
         now_ns = node.next_wakeup_ns()
         assert now_ns <= 2 * SETTINGS.answer_ns
         commands = node.tick(now_ns)

@@ -71,7 +71,7 @@ class DataPath:
         if self.log.wants_dump:
             self.journal = self.log.bitmap()
             self.check()
-        for line in self.log.drain():
+        for line in self.log.take_lines():
             if not self.spoil(line):
                 self.journal.apply((line,))
             self.check()
@@ -221,7 +221,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
     log.reached(20)
     log.attached()
     log.checkpointed(20)
-    assert log.drain() == [EverythingMark(False)]
+    assert log.take_lines() == [EverythingMark(False)]
     assert not log.bitmap().everything
 
 
@@ -232,7 +232,7 @@ def test_what_is_inherited_is_everything_for_the_journal_alone() -> None:
     assert log.bitmap().everything
     assert not log.everything
     log.received_is_synced()
-    assert EverythingMark(False) in log.drain()
+    assert EverythingMark(False) in log.take_lines()
     assert not log.bitmap().everything
     assert LARGE[0] in log.bitmap().marks
 

@@ -17,7 +17,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import KernelError, Refused
 from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
@@ -215,8 +215,8 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
     async def check() -> None:
         side = _agent(tmp_path).primary
         side._post, side._child, side._mounted = events.append, cast(ChildProcess, SimpleNamespace(do=do)), True
-        side.drain_s = 0.02
-        await side.drain()
+        side.idle_wait_s = 0.02
+        await side.stop_when_idle()
 
     asyncio.run(check())
     assert events == [ServingEnded()]
@@ -374,7 +374,7 @@ def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
         agent.resync.running = resync = RunningWork("resync")
-        with pytest.raises(KernelError, match="a resync is running"):
+        with pytest.raises(Refused, match="a resync is running"):
             await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
         assert agent.resync.running is resync
 

@@ -80,7 +80,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
             {"half_synced": True},
             "Only if that server is lost for good, run `farmctl module prim db --accept inconsistent`",
         ),
-        ({"half_synced": True, "can_go_back": True}, "run `farmctl module prim db --accept stale`"),
+        ({"half_synced": True, "has_whole_state": True}, "run `farmctl module prim db --accept stale`"),
         ({"half_synced": True, "why": "kept: promote --accept stale"}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
         ({"generation": "0", "uptodate": False}, "Run `farmctl module prim db --accept first`"),
@@ -115,7 +115,7 @@ _TOLD = [(Hindrance.NONE, Hindrance.NOT_WELL), (Hindrance.NOT_WELL, Hindrance.NO
 def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hindrance, there: Hindrance) -> None:
     """Else one would hand it over to a node that does not run it."""
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
-    mirrors.look.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     report = farms.report(farms.view())
     me, other, third = report.peers
     peers = (replace(me, hindered=(Hindrance.NONE, here)), replace(other, hindered=(Hindrance.NONE, there)), third)
@@ -139,7 +139,7 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(here: Hind
 def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
     """None: its farmd does not answer."""
     mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
-    mirrors.look.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     nodes.call.side_effect = [PeerError("node2", "silent", "") if said is None else MagicMock(data={"missing": said})]
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
@@ -152,25 +152,25 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
     new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": []}
-    mirrors.look.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
+    mirrors.status.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={}))))
     keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
 
     asyncio.run(module._step())
-    mirrors.direct.assert_not_called()  # Nobody was named: a person says it.
+    mirrors.order.assert_not_called()  # Nobody was named: a person says it.
 
     keeper.first_mark.touch()
-    mirrors.direct.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
+    mirrors.order.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
     asyncio.run(module._step())
     assert "no majority of the registers answers" in module._machine.why
-    mirrors.direct.side_effect = None
+    mirrors.order.side_effect = None
     asyncio.run(module._step())
-    assert [call.args[1] for call in mirrors.direct.call_args_list] == ["promote"] * 2
+    assert [call.args[1] for call in mirrors.order.call_args_list] == ["promote"] * 2
     assert not keeper.first_mark.exists()
 
     keeper.first_mark.touch()
-    mirrors.look.return_value = STATUS | {"why": ""}
+    mirrors.status.return_value = STATUS | {"why": ""}
     asyncio.run(module._step())
     assert not keeper.first_mark.exists(), "it would make a copy that somebody gives up later the only one"
 
@@ -178,7 +178,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
 def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.mirrormodule._RETRY_ALONE_S", 0.0)
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
-    mirrors.look.return_value = STATUS | {"why": ""}
+    mirrors.status.return_value = STATUS | {"why": ""}
     module = module_with(mirrors, keeper, engine)
     for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
         keeper.order.assert_not_called()
@@ -200,18 +200,18 @@ def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide()
 def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_again() -> None:
     """Else its restarts, which cannot help, would stop the module for good."""
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
-    mirrors.look.return_value = {"role": "stopped"}
+    mirrors.status.return_value = {"role": "stopped"}
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine)
 
     keeper.machine.runs = True
     asyncio.run(module._step())
     keeper.allow.assert_called_once_with(False, at_once=True)
-    mirrors.keep.assert_not_called()
+    mirrors.keep_running.assert_not_called()
 
     keeper.machine.runs = False
     asyncio.run(module._step())
-    mirrors.keep.assert_called_once()
+    mirrors.keep_running.assert_called_once()
 
 
 def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -245,10 +245,10 @@ def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
     for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
         nodes.call.side_effect = answer
         asyncio.run(module._ask_for_handover())
-    mirrors.direct.assert_not_called()  # farmd is there, or may be busy with it.
+    mirrors.order.assert_not_called()  # farmd is there, or may be busy with it.
 
     asyncio.run(module._ask_for_handover())
-    assert mirrors.direct.call_args.args[1] == "ask"
+    assert mirrors.order.call_args.args[1] == "ask"
 
 
 @pytest.mark.parametrize(("is_drained", "stops_there"), [(False, False), (True, False), (False, True)])
@@ -262,7 +262,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
     written = asyncio.Event()
     monkeypatch.setattr("farmd.daemon.checkpoint.ApplicationCheckpoint.write", lambda _: written.wait())
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
-    mirrors.look.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     view = farms.view()
     engine.report.return_value = farms.report(
         replace(view, drained=frozenset({farms.config().me.id})) if is_drained else view
@@ -302,7 +302,7 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
 def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
     mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
     new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
-    mirrors.look.return_value = new
+    mirrors.status.return_value = new
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine, nodes)
     keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
@@ -316,13 +316,13 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     keeper.first_mark.touch()
     asyncio.run(module._step())
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
-    mirrors.direct.side_effect = Refused("the image", "its files need more", "Make room")
+    mirrors.order.side_effect = Refused("the image", "its files need more", "Make room")
     asyncio.run(module._step())
     assert module._machine.obstacle.way_out == "Make room. To give up, run `farmctl module remove heavy`"
 
 
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:
     mirrors = AsyncMock(on_news={})
-    mirrors.look.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
+    mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
     with pytest.raises(Refused, match="node2 does not answer"):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())

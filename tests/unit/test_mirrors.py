@@ -50,7 +50,7 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
 
         process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
         with pytest.raises(Refused, match="node3 has newer data"):
-            await mirrors.direct("m", "promote", {})
+            await mirrors.order("m", "promote", {})
 
     asyncio.run(story())
 
@@ -65,6 +65,6 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     scope = {"type": "http", "headers": [], "path_params": {"name": "m", "verb": "stop"}}
     request = Request(scope, AsyncMock(return_value={"type": "http.request", "body": b"{}"}))
 
-    text = asyncio.run(mirrors._order(request))["text"]
+    text = asyncio.run(mirrors._post_order(request))["text"]
 
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)

@@ -103,7 +103,7 @@ def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:
         assert before._task is not None
         before._task.cancel()
         keeper = keeper_of(config, engine, lambda: after.is_wanted)
-        after.go_on()
+        after.resume()
         await keeper._look(engine.said)
         assert after._task is not None
         await after._task
@@ -182,7 +182,7 @@ def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], No
         assert before._task is not None
         before._task.cancel()
         meanwhile()
-        after.go_on()
+        after.resume()
         assert after._task is not None
         await after._task
 

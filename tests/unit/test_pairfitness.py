@@ -60,7 +60,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
     pair = PairConfig(("node1", "node2"), (str(tmp_path / "data"),))
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("mariadb",), pair=pair)
     mirrors: Any = SimpleNamespace(
-        look=AsyncMock(return_value={"copies": {"/srv/db": os.path.realpath("/etc/passwd")}})
+        status=AsyncMock(return_value={"copies": {"/srv/db": os.path.realpath("/etc/passwd")}})
     )
     settings = replace(MARIADB, settings_files=(f"{tmp_path}/*.cnf",))
     monkeypatch.setattr(catalogue, "entries", lambda: [settings])

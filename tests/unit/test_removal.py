@@ -61,7 +61,7 @@ def test_a_new_mirror_reads_nothing_that_an_interrupted_removal_left(folder: Pat
     config = replace(load(folder), directories=(Directory(str(folder.parent / "share")),))
     (folder / "record").touch()
     (folder / FILE).unlink()  # here the power failed
-    asyncio.run(Mirrors(folder.parent, StartsNothing(), lambda *_: None).have(config))
+    asyncio.run(Mirrors(folder.parent, StartsNothing(), lambda *_: None).ensure(config))
     assert [path.name for path in folder.iterdir()] == [FILE]
 
 

@@ -259,14 +259,14 @@ class ActivityLog:
     def write_to(self, journal: JournalWriter) -> None:
         """Write the new lines, or a dump, to the journal. Then the waiting changes may begin. Raises OSError."""
         if not self.wants_dump and not journal.wants_dump:
-            lines = self.drain()
+            lines = self.take_lines()
             if not lines or journal.append(lines):
                 return
         if not journal.begin(self.bitmap()):
             self.mark_everything()
             journal.begin(self.bitmap())
 
-    def drain(self) -> list[Line]:
+    def take_lines(self) -> list[Line]:
         """Take the new lines for the journal, in their order."""
         lines, self._lines = self._lines, []
         return lines

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError, KernelError, reason
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
 from farmd.mirror.activitylog.journal import JournalDamaged
@@ -162,7 +162,7 @@ class LogKeeper:
                 self._take_some()
             except (OSError, FarmError) as error:
                 # This thread ends and confirms nothing more, so no change begins that the log does not name.
-                self._failed(f"the activity log cannot be written: {error}")
+                self._failed(f"the activity log cannot be written: {reason(error)}")
                 return
             if self._stop_read in ready:
                 break

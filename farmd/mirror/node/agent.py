@@ -194,8 +194,8 @@ class Agent:
                 await self.primary.set_gate(command.gate)
             case do.StartServing():
                 await self._mount()
-            case do.StopServing(drain=True):
-                self._tasks.start(self.primary.drain())
+            case do.StopServing(when_idle=True):
+                self._tasks.start(self.primary.stop_when_idle())
             case do.StopServing():
                 await self.primary.unmount()
             case do.StartReceiving():
@@ -307,7 +307,7 @@ class Agent:
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 
     @property
-    def can_go_back(self) -> bool:
+    def has_whole_state(self) -> bool:
         """The copy is half-synced and has a snapshot, and no peer is connected that could finish the resync."""
         return self.core.record.half_synced and self.peer.control is None and self.snapshot.record is not None
 

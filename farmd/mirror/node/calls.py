@@ -18,7 +18,7 @@ from farmd.mirror.datapath.kernelmounts import top, users, users_of_device
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only
-from farmd.mirror.node.primary import DRAIN_S, FORCED_DRAIN_S
+from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.resync.checksum import PassMode
@@ -105,7 +105,7 @@ class AgentCalls:
         if isinstance(order, Demote | Stop):
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb)
-            self._agent.primary.drain_s = FORCED_DRAIN_S if body.get("force") else DRAIN_S
+            self._agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
             order = await self._prepared(order)
         await self._agent.order(order, ORDER_S)
@@ -125,7 +125,7 @@ class AgentCalls:
             await self._pack()
         if agent.core.record.half_synced:
             await agent.snapshot.check()
-        order = replace(order, has_whole_state=agent.can_go_back)
+        order = replace(order, has_whole_state=agent.has_whole_state)
         if order.accept is Accept.STALE and order.has_whole_state:
             await agent.restore_snapshot()
         return order

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any
 
-from farmd.base.errors import FarmError, KernelError, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_frozen, disk_errors
@@ -57,14 +57,14 @@ class Comparisons:
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
         """Start a comparison. A verify begins when the core has allowed it.
 
-        Raises KernelError without a peer or if a comparison or resync runs, Refused if this node may not verify.
+        Raises PeerError without a peer, and Refused if a comparison or resync runs, or this node may not verify.
         """
         if not connected:
-            raise KernelError(what.name.lower(), "the peer is not connected", "See `farmctl mirror status`")
+            raise PeerError(what.name.lower(), "the peer is not connected", "See `farmctl mirror status`")
         before = self.job
         running = self._resync.running or (before if before is not None and before.state == "running" else None)
         if running is not None:
-            raise KernelError(what.name.lower(), f"a {running.what} is running", "Wait until it ends")
+            raise Refused(what.name.lower(), f"a {running.what} is running", "Wait until it ends")
         job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
         if what is PassMode.DIFF:
             self._tasks.start(self._compare(job, self._diff()))

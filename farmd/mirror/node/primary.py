@@ -39,10 +39,10 @@ from farmd.mirror.resync.frames import LogWrong
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the stream."""
 _LOOK_S = 1.0
-DRAIN_S = 10.0
+IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
-FORCED_DRAIN_S = 1.0
-"""As DRAIN_S, for an order with `force`: the application has ended, but a person may still work in the directory."""
+FORCED_IDLE_WAIT_S = 1.0
+"""As IDLE_WAIT_S, for an order with `force`: the application has ended, but a person may still work there."""
 
 
 class PrimarySide:
@@ -76,8 +76,8 @@ class PrimarySide:
         self._gate = AckGate.CLOSED
         self._begun: dict[str, asyncio.Future[Message]] = {}
         """The last checkpoint and the last resync: futures that end with the data path's event."""
-        self.drain_s = DRAIN_S
-        """FORCED_DRAIN_S if the last order to resign had `force`; otherwise DRAIN_S."""
+        self.idle_wait_s = IDLE_WAIT_S
+        """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
         """What `stats` returned last."""
 
@@ -161,10 +161,10 @@ class PrimarySide:
                     await self._child.do("unmount", force=True)
             await self._end()
 
-    async def drain(self) -> None:
-        """Unmount when no program has files open, or after `drain_s` seconds anyway. Posts ServingEnded."""
+    async def stop_when_idle(self) -> None:
+        """Unmount when no program has files open, or after `idle_wait_s` seconds anyway. Posts ServingEnded."""
         self._unmounting = True
-        end = time.monotonic() + self.drain_s
+        end = time.monotonic() + self.idle_wait_s
         while self._child is not None and self._mounted:
             late = time.monotonic() > end
             try:

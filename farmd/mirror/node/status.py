@@ -51,7 +51,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "generation": str(status.record.generation),
         "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
-        "can_go_back": agent.can_go_back,
+        "has_whole_state": agent.has_whole_state,
         "split": status.split_brain,
         "newer": _newer(agent) if status.connected and not status.split_brain else None,
         "full": status.full,

@@ -40,7 +40,7 @@ from farmd.mirror.node.sandbox import Sandbox
 from farmd.mirror.node.snapshot import beside
 
 _CLONE = "trial"
-_MOST_WORDS = 300
+_MOST_CHARACTERS = 300
 """The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """At most so many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
@@ -96,7 +96,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str
     told = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
     if isinstance(told, FarmError):
         raise told
-    said = words[-1].strip()[:_MOST_WORDS]
+    said = words[-1].strip()[:_MOST_CHARACTERS]
     return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "paused_ms": paused_ms}
 
 

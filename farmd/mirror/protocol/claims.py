@@ -141,7 +141,7 @@ def drop_outdated_claim(state: MirrorState) -> None:
 def step_down(state: MirrorState, why: str) -> None:
     """Stop being primary at once. Operations without an answer fail; the activity log keeps what they touched."""
     state.set_gate(AckGate.CLOSED)
-    state.out.append(StopServing(drain=False))
+    state.out.append(StopServing(when_idle=False))
     if state.peer_sync is not PeerSync.NONE and state.session is not None:
         state.out.append(Disconnect(state.session, why))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
@@ -157,7 +157,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     text = f"the disk of this copy failed: {cause}"
     if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED:
         state.set_gate(AckGate.CLOSED)
-        state.out.append(StopServing(drain=False))
+        state.out.append(StopServing(when_idle=False))
         # Tell the peer first: the record may be on the disk that failed.
         state.send(Resigned(state.record.generation, handover=True))
         state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE

@@ -89,11 +89,11 @@ class StartServing:
 class StopServing:
     """Stop serving the directory to applications.
 
-    With `drain`, operations under way go on, and the event ServingEnded follows the last one. Without `drain` they
+    With `when_idle`, operations under way go on, and the event ServingEnded follows the last one. Otherwise they
     fail: on return none of them touches the disk any more, and no event follows.
     """
 
-    drain: bool
+    when_idle: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,7 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
     if not waits or now_ns >= state.resign_at_ns:
         state.phase = MirrorPhase.RESIGNING
-        state.out.append(StopServing(drain=True))
+        state.out.append(StopServing(when_idle=True))
 
 
 def resign_if_due(state: MirrorState, now_ns: int) -> None:
@@ -137,7 +137,7 @@ def on_lost(state: MirrorState) -> None:
     state.peer_sync = PeerSync.NONE
     if state.gate is AckGate.PEER:
         state.set_gate(AckGate.CLOSED)
-    state.out.append(StopServing(drain=False))
+    state.out.append(StopServing(when_idle=False))
     state.flush()
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.base.errors import FarmError, PeerError, TimedOut, reason
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind
 from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
@@ -97,7 +97,7 @@ class LogResync:
             if isinstance(error, OSError) and error.errno == errno.EIO:  # A comparison names what cannot be read.
                 raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
-                cause = f"this node's copy cannot be read ({error})"
+                cause = f"this node's copy cannot be read ({reason(error)})"
                 raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
             raise
         with suppress(FarmError):

@@ -92,7 +92,7 @@ def _execute(host: Host, command: Step) -> None:
         case SetGate():
             data_path.set_gate(command.gate)
         case StopServing():
-            data_path.stop(drain=command.drain)
+            data_path.stop(when_idle=command.when_idle)
         case LossHandled():
             if data_path.gate is AckGate.ALONE:
                 data_path.go_alone()

@@ -162,8 +162,8 @@ class SimDataPath:
             if job in self.jobs:
                 self.jobs.remove(job)
 
-    def stop(self, *, drain: bool) -> None:
-        if drain:
+    def stop(self, *, when_idle: bool) -> None:
+        if when_idle:
             self.draining = True
             self._check_drained()
         else:
@@ -181,7 +181,7 @@ class SimDataPath:
         for _ in range(rng.randint(0, len(self._events))):
             self._take_event()
         if not self.log.wants_dump:
-            self.host.journal.tear(self.log.drain(), rng)
+            self.host.journal.tear(self.log.take_lines(), rng)
 
     # ---- the application ----
 
