@@ -32,7 +32,8 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	job->folder = listing->folder;
 	job->meta = wanted->meta;
 	job->version = wanted->version;
-	// The source reads only its data. Without this, each empty file of 16 TiB would take 65,536 requests.
+	// The source skips its holes. So if its file has little data, one request may cover any length of zeros. With
+	// ZEROS_MAX, a file of 16 TiB that is one hole would take 65,536 requests.
 	job->most_zeros = wanted->bytes_allocated <= ZEROS_MAX ? UINT64_MAX : ZEROS_MAX;
 	job->is_new = is_new;
 	job->compare_meta = meta_differs;

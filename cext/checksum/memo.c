@@ -18,7 +18,8 @@
 
 #define FOLD  0x9e3779b97f4a7c15ull
 #define MAGIC "farmd record 1\n"
-// A memo of more than 67 million names is not loaded: the receiver can give its file any size.
+// A memo of more than 67 million names is not loaded: a hostile peer that controls the secondary's caged process
+// (../mirror/confine.c) can give the file any size.
 #define MOST_BYTES (1ll << 30)
 #ifndef XFS_SUPER_MAGIC
 #define XFS_SUPER_MAGIC 0x58465342
@@ -124,8 +125,8 @@ static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTE
 	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }
 
-// The receiver can put anything into the memos' folder, and the agent opens the memos outside of any cage. O_CREAT
-// replaces what is no regular file. -1 and errno.
+// Opens a memo only if it is a regular file: the caged process can put anything into the memos' folder, and the agent
+// opens the memos outside of any cage. O_CREAT replaces what is no regular file. -1 and errno.
 static int open_file(const struct memo *memo, const char *end, int flags)
 {
 	char path[PATH_BYTES], above[PATH_BYTES];

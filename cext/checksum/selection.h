@@ -10,7 +10,7 @@ struct checksum_options;
 struct selection {
 	struct hashset paths;
 	int active;	// there is a list
-	int everything; // "/" is in the list: all names in the directories that are listed
+	int everything; // "/" is in the list, so selection_has() is true for every name
 };
 
 // Loads the list from the options. -1 without memory.

@@ -22,9 +22,8 @@ enum mirror_state {
 
 enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
-	// These events say what a change is about to touch (dirty.c). An extent gets one coarse event between two
-	// checkpoints, and the change waits for mirror_confirm(number). While the peer is away, changes also get fine
-	// events.
+	// These events say what a change is about to touch (dirty.c). The first change in an extent gets a coarse
+	// event, and waits for mirror_confirm(number). While the peer is away, changes also get fine events.
 	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to extents
 	MIRROR_EVENT_INODE,	       // attributes of `handle`
 	MIRROR_EVENT_NAMES,	       // names in the directory `handle`, and its files up to 1 MiB
@@ -190,7 +189,8 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
 // resumes at once.
 void receiver_pause(uint32_t ms);
-// Puts the numbers of at most `room` pieces that streams have written into `out`, and forgets them. Returns how many.
+// For a trial: puts into `out` the numbers of the pieces (64 KiB of any file, see pause.c) that streams have written,
+// `room` at most, and forgets them. Returns how many.
 uint32_t receiver_written(uint32_t *out, uint32_t room);
 
 #endif

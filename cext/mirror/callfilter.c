@@ -263,8 +263,9 @@ static void limit_handles(struct program *program, const struct parts *copy)
 	by_list(program, SYS_close, 0, fds, count, REFUSED);
 }
 
-// Another family would make the kernel load its module. A datagram socket, even one of a pair, could send to the host's
-// other programs. SOCK_RAW has the bit of SOCK_DGRAM, too.
+// Allows socketpair() only for AF_UNIX, and not for datagrams. Another address family would make the kernel load its
+// module. A datagram socket, even one of a pair, could send to the host's other programs. SOCK_RAW has the bit of
+// SOCK_DGRAM, too.
 static void limit_socket_pairs(struct program *program)
 {
 	for_call(program, SYS_socketpair, 6);
@@ -284,8 +285,8 @@ static void make_filter(struct program *program, const struct parts *copy)
 	load(program, offsetof(struct seccomp_data, nr));
 	emit(program, BPF_JMP | BPF_JGE | BPF_K, 0, 1, NOT_LINUX);
 	verdict(program, REFUSED);
-	// Calls with checked arguments come first: the kernel runs the filter for them, and remembers the other
-	// verdicts.
+	// Calls with checked arguments come first, for speed: the kernel runs the filter at each of these calls. For a
+	// call that is always allowed it caches the verdict.
 	limit_handles(program, copy);
 	limit_socket_pairs(program);
 	// clone3() is refused: its flags are in memory, which a filter cannot read. libc then uses clone().

@@ -79,8 +79,8 @@ static int replace_with_copy(int fd)
 }
 
 // Unless `fd` is a pipe or a socket, makes it refer to `empty`. A regular file stays open in a mapping that allows no
-// access: so the process still holds the agent's lock (flock) until it ends, but can neither unlock nor change the
-// file.
+// access: so the process still holds the agent's lock (flock). It cannot change the file, or unlock it for the agent.
+// By munmap() it can give up only its own share of the lock.
 static int give_up(int fd, int empty)
 {
 	struct statfs fs;

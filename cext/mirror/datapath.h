@@ -66,7 +66,8 @@ struct inode {
 	bool excluded;
 	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
 	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
-	bool measured, large;	     // `large` is known; its directory's coarse event does not cover the file
+	bool measured;		     // measure_file() has set `large`
+	bool large;		     // the coarse event of the file's directory does not cover the file
 	uint64_t reported_round;     // `names_reported` and `reported` count only if this is fs->report_round
 };
 

@@ -2,9 +2,9 @@
 // Reports to the activity log, before each change, what the change may touch.
 //
 // *Coarse* events name 16 MiB of a file, its attributes, all of it, or a directory. A change waits until its coarse
-// event is durable. Each extent gets only one coarse event between two checkpoints. A directory's event covers its
-// names and the small files in it, so making a thousand files costs one event. After a crash everything that coarse
-// events named is compared.
+// event is durable. Only the first change in an extent gets a coarse event: see forget_old_reports(). A directory's
+// event covers its names and the small files in it, so making a thousand files costs one event. After a crash
+// everything that coarse events named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, or one name. They come in addition while the peer is away, and
 // no change waits for them. If this node did not crash, a resync sends only what the fine events name.
@@ -24,7 +24,7 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// After a checkpoint, and when the peer comes or goes, everything must be reported again.
+// Every extent is reported anew after a checkpoint, after mirror_announce_again(), and when the peer comes or goes.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)

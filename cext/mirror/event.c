@@ -99,8 +99,7 @@ void event_wait_room(struct event_ring *ring)
 void event_wait(struct event_ring *ring, uint64_t number)
 {
 	HOLD_LOCK(&ring->lock);
-	// Waits for the log on this node's own disk, once for each extent between two checkpoints; never for the
-	// network.
+	// Waits for the log on this node's own disk, never for the network.
 	while (ring->confirmed < number && !ring->closed)
 		pthread_cond_wait(&ring->wake, &ring->lock);
 }

@@ -181,8 +181,8 @@ void do_write(struct worker *worker)
 }
 
 // The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
-// node received as secondary, and does not sync them itself. The sync of an excluded file does not count as the first
-// sync: PostgreSQL begins with its postmaster.pid, which is often excluded. 0 or -errno.
+// node received as secondary, and does not sync them itself. The sync of an excluded file, such as PostgreSQL's
+// postmaster.pid, syncs only that file: the next sync of a replicated file is then the first. 0 or -errno.
 static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool data_only)
 {
 	if (!inode->excluded && !atomic_load(&fs->synced)) {

@@ -165,7 +165,7 @@ class ActivityLog:
             self._fine[extent] = 1
         mark = self._written.marks.get(extent)
         if mark is None or not mark.compare:
-            self._write(Mark(extent, self._known(extent), True))
+            self._write(Mark(extent, self._marked_blocks(extent), True))
 
     def fine(self, extent: Extent, mask: int, where: Place | None = None) -> None:
         """Blocks of `extent` change while the peer is away. The extent, or its directory, is hot already."""
@@ -280,7 +280,7 @@ class ActivityLog:
         unknown = self._logs_unsynced or self._everything is not None
         copy = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
         for extent in self._last_event:
-            mark = Mark(extent, self._known(extent), self._is_suspect(extent))
+            mark = Mark(extent, self._marked_blocks(extent), self._is_suspect(extent))
             if mark.mask or mark.compare:
                 copy.marks[extent] = mark
         self._written = Bitmap()
@@ -318,7 +318,7 @@ class ActivityLog:
     def counts(self) -> tuple[int, int]:
         """How many blocks of files differ or may differ, and how many files and names have something to send."""
         extents = set().union(self._fine, self._suspect, self._sending.fine, self._sending.suspect)
-        blocks = sum(self._known(extent).bit_count() for extent in extents if extent.kind is ExtentKind.DATA)
+        blocks = sum(self._marked_blocks(extent).bit_count() for extent in extents if extent.kind is ExtentKind.DATA)
         return blocks, len({extent.handle for extent in extents})
 
     # ---- inside ----
@@ -342,7 +342,8 @@ class ActivityLog:
             self._last_seen[extent.handle] = where
             self._lines.append(LastSeen(extent.handle, *where))
 
-    def _known(self, extent: Extent) -> int:
+    def _marked_blocks(self, extent: Extent) -> int:
+        """The mask of the blocks that differ or may differ, including those that a resync is sending."""
         return (
             self._fine.get(extent, 0)
             | self._suspect.get(extent, 0)
@@ -355,7 +356,7 @@ class ActivityLog:
 
     def _update(self, extent: Extent) -> None:
         """Write the current mark of `extent` to the journal. Drop the extent if none of its blocks may differ."""
-        mark = Mark(extent, self._known(extent), self._is_suspect(extent))
+        mark = Mark(extent, self._marked_blocks(extent), self._is_suspect(extent))
         if mark.mask or mark.compare:
             if self._written.marks.get(extent) != mark:
                 self._write(mark)

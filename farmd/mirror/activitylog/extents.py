@@ -22,6 +22,7 @@ EXTENT_BYTES = BLOCK_BYTES * BLOCKS_PER_EXTENT
 MAX_HANDLE_BYTES = 132
 """4 bytes of type, then at most MAX_HANDLE_SZ (128) bytes; see open_by_handle_at(2)."""
 MAX_EXTENT_HANDLE_BYTES = 1 + MAX_HANDLE_BYTES + 255
+"""A NAME extent has the longest handle: a byte of length, the directory's handle, and the name."""
 
 
 class ExtentKind(IntEnum):
@@ -65,7 +66,8 @@ Place = tuple[bytes, bytes]
 class Mark(NamedTuple):
     """A line of the journal: the copies may differ in the blocks `mask` of `extent`.
 
-    It replaces the extent's earlier mark. `compare`: which blocks differ is not known, so a resync compares them all.
+    It replaces the extent's earlier mark. With `compare` it is a *coarse* mark: which blocks differ is not known, so a
+    resync compares them all. Without, it is a *fine* mark. A fine mark with an empty `mask` removes the extent.
     """
 
     extent: Extent

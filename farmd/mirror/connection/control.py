@@ -59,7 +59,7 @@ class Control:
         return self.lost
 
     async def wait_for_message(self) -> None:
-        """Wait until the peer says something new, or is lost."""
+        """Wait until the next message or heartbeat comes from the peer, or the peer is lost."""
         self._heard.clear()
         await self._heard.wait()
 

@@ -156,6 +156,7 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
         ec.derive_private_key(int.from_bytes(derive(secret, b"authority")) % (_ORDER - 1) + 1, ec.SECP256R1())
         for secret in secrets
     ]
+    # The file `origin` has a fingerprint of each secret from which the keys in `folder` were made.
     origin, mark = folder / "origin", "\n".join(derive(secret, b"mark").hex() for secret in secrets)
     if origin.exists() and origin.read_text() == mark:
         return

@@ -148,7 +148,7 @@ def remove_at(folder: int, name: bytes) -> None:
         while left or above:
             if not left:
                 parent, left = above.pop()
-                fd = _instead(fd, os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=fd))
+                fd = _replace_fd(fd, os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=fd))
                 if not os.path.samestat(os.fstat(fd), parent):
                     raise OSError(errno.EBUSY, "a folder was moved while it was being removed")
                 os.rmdir(left.pop(), dir_fd=fd)
@@ -156,13 +156,14 @@ def remove_at(folder: int, name: bytes) -> None:
                 left.pop()
             else:
                 above.append((os.fstat(fd), left))
-                fd = _instead(fd, open_below(fd, left[-1], os.O_RDONLY | os.O_DIRECTORY))
+                fd = _replace_fd(fd, open_below(fd, left[-1], os.O_RDONLY | os.O_DIRECTORY))
                 left = list(map(os.fsencode, os.listdir(fd)))
     finally:
         os.close(fd)
 
 
-def _instead(old: int, new: int) -> int:
+def _replace_fd(old: int, new: int) -> int:
+    """Close `old`, and return `new`."""
     os.close(old)
     return new
 

@@ -148,7 +148,8 @@ def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
     """As `refuse_if_moved`, while the agent does not run. Then only the cover tells where the copy is."""
     path = Path(directory.path)
     if path.resolve() == path and directoryidentity.is_remembered(folder, path):
-        return  # A disk that is mounted late at boot hides a cover, too. But then the path leads to the copy.
+        # The path leads to the copy. The cover may be hidden: the copy's own disk can be mounted late at boot.
+        return
     table = MountTable()
     own, found = _covers_for(table, path), [layer.mount for layer in table.layers(path)]
     if not own or _hides(found, is_image=directory.image_bytes > 0):

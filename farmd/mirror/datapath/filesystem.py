@@ -205,7 +205,10 @@ class MirrorFileSystem:
         self._lib.mirror_detach(self._fs)
 
     def freeze(self) -> None:
-        """Freeze changes until `thaw`. On return no change is under way. Reads may wait, too."""
+        """Freeze changes until `thaw`. On return no change is under way.
+
+        Each frozen change occupies a worker thread. When all workers are occupied, reads wait, too.
+        """
         self._lib.mirror_freeze(self._fs)
 
     def thaw(self) -> None:

@@ -136,7 +136,8 @@ def _opened(file: int) -> Iterator[Path]:
 
 def _copy(source: Path, target: Path) -> None:
     """Copy all files with owners, times, links, holes and attributes. Durable on return."""
-    with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:  # syncfs reports errors from now
+    # Open the target before the copying: syncfs reports the failed writes since its descriptor was opened.
+    with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
         # With --archive alone, cp says nothing if it cannot copy an attribute.
         _run("cp", "--archive", "--preserve=xattr", f"{source}/.", f"{target}/")
         libc.call("syncfs", fd)

@@ -33,7 +33,7 @@ class ClaimReason(StrEnum):
     START = "start"
     """The node wants to become primary."""
     ALONE = "alone"
-    """The node is primary, has lost its peer, and wants to go on without it."""
+    """The node is primary already, and wants to go on without its peer, or to rewrite a lost or outdated register."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -220,7 +220,11 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
-    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no whole copy."""
+    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no whole copy.
+
+    The arbiter denies even this claim if the register's epoch is not lower. `on_answer` then calls this again with the
+    `register` of that denial, and the new claim has a higher epoch.
+    """
     mine = state.record.generation
     seen = register.generation.epoch if register else 0
     new = Generation(max(seen, mine.epoch) + 1, state.draw_tag())

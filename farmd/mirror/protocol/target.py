@@ -82,7 +82,8 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
     """This copy is whole: a resync had not changed it yet, or the agent has restored it from its snapshot.
 
-    The peer's copy is a later state of this copy, so the peer lacks nothing that this node has.
+    The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
+    that was restored from a snapshot, so the next resync of such a copy compares everything.
     """
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return

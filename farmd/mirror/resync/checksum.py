@@ -3,9 +3,10 @@
 
 Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
 
-During a sync the target is a mixture of old and new files. The caller must record the target as not up to date before
-the sync, and as up to date only after it. Nothing else may write to the target meanwhile. The source may be in use: a
-file that changes while it is read is read again, and reported if it changes each time.
+A *sync* here is a run that makes the target equal (`PassMode.SYNC`), not an fsync. During a sync the target is a
+mixture of old and new files. The caller must record the target as not up to date before the sync, and as up to date
+only after it. Nothing else may write to the target meanwhile. The source may be in use: a file that changes while it is
+read is read again, and reported if it changes each time.
 """
 
 from __future__ import annotations
@@ -85,7 +86,10 @@ class Options:
     from_disk: bool = False
     """Read contents past the page cache, which also shows data that the disk failed to write."""
     before: Path | None = None
-    """The target empties this file, durably, before its first change (`CopySnapshot.before`). It need not exist."""
+    """The file with the node's record from before the resync (`CopySnapshot.before`). It need not exist.
+
+    The target empties it, durably, before its first change to the copy: that record no longer describes the copy then.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -90,6 +90,8 @@ class FileSender:
         """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
 
         Without ranges, only the size is compared. If it differs, all of the file is compared.
+
+        `whole`: the target makes the file if it lacks it. Otherwise the target reports the file as missing.
         """
         with beneath.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
             if fd is None or not stat.S_ISREG(os.fstat(fd).st_mode):

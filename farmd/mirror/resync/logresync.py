@@ -223,7 +223,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 if extent.kind is ExtentKind.WHOLE:
                     paths.add(found.path)
                 elif not stat.S_ISREG(found.st.st_mode):
-                    # For a directory, ask for the directory without its subtrees. Ask for all of a symlink or device.
+                    # Only its attributes may differ. As one of `paths` a directory would be sent with all below it.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])

@@ -274,7 +274,7 @@ class LogResyncTarget:
     def _open(self, meta: Meta) -> int | None:
         """Open the regular file that the frame names; make it if `whole` says so. None: it is not there.
 
-        If the file here has another link count than the primary's file, it is not the same file, and counts as missing.
+        Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
         """
         path, names = self._path(meta["p"]), meta["n"]
         with beneath.UnlessGone():

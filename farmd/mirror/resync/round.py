@@ -38,8 +38,11 @@ class RoundWork:
     """What a round must send besides its batch: what the target's own log names, or what the round before has left."""
 
     paths: set[bytes] = field(default_factory=set)
+    """Make these paths equal, with everything below them."""
     folders: set[bytes] = field(default_factory=set)
+    """Make the names and the small files in these directories equal, but not their subdirectories."""
     files: dict[bytes, list[Range]] = field(default_factory=dict)
+    """Compare these byte ranges of each file, and send what differs."""
     unknown_names: set[bytes] = field(default_factory=set)
     """Handles of files that have more names than the resync knows."""
     kept: set[bytes] = field(default_factory=set)
