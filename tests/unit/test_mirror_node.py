@@ -345,11 +345,27 @@ def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
 ) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
+        agent.core._state.phase = MirrorPhase.PRIMARY
         register = Register(Generation(epoch, 7), NodeId(holder))
         agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
         agent.peer.control = connection = _Connection()
         assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": is_replaced}
         assert bool(connection.lost) == is_replaced
+
+    asyncio.run(check())
+
+
+def test_a_node_that_follows_the_new_primary_says_that_it_is_replaced_and_stays_connected(tmp_path: Path) -> None:
+    """Else a farmd that wakes takes the clients back for an application that has lost its files."""
+
+    async def check() -> None:
+        agent = _agent(tmp_path)
+        agent.core._state.phase = MirrorPhase.SECONDARY
+        register = Register(agent.core.record.generation, NodeId(2))
+        agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+        agent.peer.control = connection = _Connection()
+        assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": True}
+        assert not connection.lost
 
     asyncio.run(check())
 

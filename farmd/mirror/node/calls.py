@@ -21,6 +21,7 @@ from farmd.mirror.node.disk import refuse_read_only
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
+from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
@@ -58,16 +59,18 @@ class AgentCalls:
         raise FarmError("the mirror's agent", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
-        """Whether the register says that the peer has taken over.
+        """Whether this copy is not primary any more, or the register says that the peer has taken over.
 
-        If so, this node disconnects the peer. A primary then claims the register, is denied, and steps down.
+        In the second case this node disconnects the peer. It then claims the register, is denied, and steps down.
+        A copy that follows the new primary already has the register's generation, so only its role shows the takeover.
         """
         agent = self._agent
         register = await agent.arbiter.read()
         is_newer = register.generation.epoch > agent.core.record.generation.epoch
-        if is_replaced := is_newer and register.holder != agent.config.node:
+        if is_newer and register.holder != agent.config.node:
             agent.peer.drop("the arbiter says that the peer has taken over")
-        return is_replaced
+            return True
+        return agent.core.phase is not MirrorPhase.PRIMARY
 
     def _on_handover_request(self, question: Message) -> None:
         self._tasks.start(self._hand_over(force=question[KIND] == "asks"))
