@@ -306,11 +306,9 @@ class MirrorModule:
             self._alone_since_s = time.monotonic()
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
             self._keeper.order("start")  # Restarts did not help before, but no other node is left.
-        is_drained, is_peer_drained = self._config.me.id in drained, self._peer.id in drained
-        copy = await self._tend_mirror()
-        self._seen = PairSeen(
-            copy, in_view, peer_in_view, machine.wanted, machine.runs, is_drained, is_peer_drained, peer_wanted
-        )
+        copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        peer_wanted = peer_wanted and not copy.runs_there
+        self._seen = PairSeen(copy, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
         return self._seen
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
@@ -349,9 +347,11 @@ class MirrorModule:
             if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._start_mirror()
             return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
-        if status.get("barred") and not (self._keeper.machine.runs or self._keeper.is_paused):
-            with suppress(FarmError):  # Somebody may have unmounted the covers, and started the application below.
+        with suppress(FarmError):  # Barred: somebody may have unmounted the covers, and started the application below.
+            if status.get("barred") and not (self._keeper.machine.runs or self._keeper.is_paused):
                 await self._keeper.clear()
+            if status.get("old_application") and not self._keeper.machine.runs:
+                await self._mirrors.order(self._mirror.name, "application-ended", {})
         seen = self._copy_of(status)
         is_new = status.get("generation", BLANK) == BLANK
         if not is_new:

@@ -73,6 +73,8 @@ class CopySeen:
     is_full: bool = False
     """Its disk has no room left."""
     peer_is_full: bool = False
+    runs_there: bool = False
+    """This copy is primary, and farmd on the other node has not said that the application has ended there."""
     is_split: bool = False
     """Each copy has writes that the other lacks: no primary brings this one up to date."""
 

@@ -58,6 +58,20 @@ def test_who_knows_that_the_primary_is_gone_promotes_at_once() -> None:
         assert (two.data / "row").read_text() == "committed"
 
 
+def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_run() -> None:
+    with TwoNodes("mto") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        for primary, other in ((one, two), (two, one), (one, two)):
+            assert (primary.status()["peer"]["old_application"], other.status()["old_application"]) == (True, True)
+            primary.api().order_mirror("m", "application-ended", {})  # Too late: it is about an earlier mount.
+            other.api().order_mirror("m", "application-ended", {})
+            primary.wait("told of the end", lambda status: not status["peer"]["old_application"], 10)
+            assert other.status()["old_application"] is False
+            primary.api().order_mirror("m", "swap", {})
+            other.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"], 60)
+
+
 def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None:
     """So a module's clients do not, either: its application has ended by then."""
     lines = f"from farmd.mirror.node import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"

@@ -39,6 +39,7 @@ from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
 from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.promotion_times import PromotionTimes
 from farmd.mirror.node.resync import Resync, SourceUnreadable
@@ -91,6 +92,7 @@ class Agent:
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)
         self.peer.handlers["takes-over"] = self._delay_claim
+        self.old_application = OldApplication(self.peer)
         self._may_go_on = asyncio.Event()
         """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
         self._may_go_on.set()
@@ -390,6 +392,7 @@ class Agent:
         data = {name: str(value) for name, value in command.data.items()}
         event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
         self.events.append(event)
+        self.old_application.note(command.kind)
         self.on_event(event)
         if command.kind is do.MirrorEventType.STEPPED_DOWN:
             why = f" ({self.trouble})" if self.trouble else ""

@@ -101,6 +101,10 @@ class AgentCalls:
             self._agent.peer.say({KIND: "takes-over"})
             self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
+        if verb == "application-ended":
+            if self._agent.core.phase is not MirrorPhase.PRIMARY:  # Else it came late, and the next one may run.
+                self._agent.old_application.has_ended()
+            return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:
             self._agent.peer.say({KIND: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
@@ -205,6 +209,7 @@ _DONE = {
     "stop": "this node is stopped",
     "resync": "both copies will be compared, and the peer gets what differs",
     "peer-gone": "the peer counts as lost now",
+    "application-ended": "the peer may hand the module over to this node",
     "ask": "the peer is asked to hand over",
     "ask-if-idle": "the peer is asked to hand over if no program uses the files",
     "verify": "",

@@ -20,6 +20,7 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _LOOK_S = 0.2
+_NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
 """If the newest generation began for one of these causes, the peer was never in sync with it.
 
@@ -38,8 +39,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
             await agent.primary.stats()
-    stats = agent.primary.last_stats
-    is_primary = status.phase is MirrorPhase.PRIMARY
+    stats, is_primary = agent.primary.last_stats, status.phase is MirrorPhase.PRIMARY
     in_sync = status.phase is MirrorPhase.SECONDARY or (is_primary and status.peer_sync is PeerSync.SYNCED)
     return {
         **config.identity,
@@ -55,6 +55,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "split": status.split_brain,
         "newer": _newer(agent) if status.connected and not status.split_brain else None,
         "full": status.full,
+        "old_application": agent.old_application.may_run and status.phase in _NOT_IN_USE,
         "image_full": is_image_full(config, agent.files.image),
         "gate": status.gate.value,
         "ack": config.ack,
@@ -89,6 +90,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "uptodate": hello.consistent if hello else None,
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
+        "old_application": agent.old_application.may_run_there,
     }
 
 
