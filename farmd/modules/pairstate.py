@@ -23,7 +23,7 @@ class PairState(StrEnum):
 
 PAIR_TRANSITIONS: Transitions = {
     (BEGIN, PairState.WAIT): "farmd starts",
-    (PairState.WAIT, PairState.SECOND): "the other node is primary",
+    (ANY, PairState.SECOND): "the other node is primary",
     (PairState.SECOND, PairState.WAIT): "nobody serves, and this node may not yet",
     (PairState.WAIT, PairState.TAKING): "nobody serves",
     (PairState.SECOND, PairState.TAKING): "nobody serves",
@@ -31,16 +31,16 @@ PAIR_TRANSITIONS: Transitions = {
     (PairState.TAKING, PairState.ALONE): "promoted",
     (PairState.SECOND, PairState.ALONE): "the other node has handed over",
     (PairState.WAIT, PairState.ALONE): "the copy is primary already",
-    (PairState.ALONE, PairState.PRIM): "both copies in sync",
+    (ANY, PairState.PRIM): "the copy is primary, and both copies are in sync",
     (PairState.PRIM, PairState.ALONE): "the other copy is lost",
-    (PairState.PRIM, PairState.FENCED): "no lease",
-    (PairState.ALONE, PairState.FENCED): "no lease",
+    (ANY, PairState.FENCED): "the copy is primary, and there is no lease",
     (PairState.FENCED, PairState.ALONE): "lease is back",
     (ANY, PairState.HANDING): "the copy is primary, and the module is swapped or stopped",
     (PairState.HANDING, PairState.ALONE): "the other copy is lost",
     (PairState.HANDING, PairState.WAIT): "handed over",
+    (ANY, PairState.WAIT): "the copy is not primary any more, or its agent hangs",
 }
-"""The ways of the histories in `tests/sim/pairing.py`.
+"""The ways of the histories in `tests/sim/joint`.
 
 The machine decides by what it sees now. If much has changed between two looks, it takes several rows in one step.
 """

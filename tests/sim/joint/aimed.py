@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Short histories that aim at one safeguard each. In storms chance alone would take long to find them."""
+
+from __future__ import annotations
+
+from tests.sim.joint.history import JointHistory
+from tests.sim.joint.server import STORE, Server
+from tests.sim.world import SECOND
+
+
+def _agent_hangs(server: Server, for_s: float) -> None:
+    assert server.agent is not None
+    server.agent.process.freeze(int(for_s * SECOND))
+
+
+def _goes_on_alone(history: JointHistory) -> Server:
+    """The secondary is switched off, and misses commits. Returns the primary."""
+    primary = history.primary
+    primary.other.power_off()
+    history.wait(2)
+    history.commits(primary)
+    return primary
+
+
+def power_cut(history: JointHistory) -> None:
+    """The secondary does not wait until its mirror misses the primary."""
+    lost = history.primary
+    lost.power_off()
+    history.commits(lost.other, within_s=3)
+
+
+def cut_off(history: JointHistory) -> None:
+    """The primary runs on and hears nobody, until its mirror has missed the other one."""
+    lost = history.primary
+    history.cut(lost.host.id)
+    history.commits(lost.other)
+    history.wait(6)
+    history.settle()
+
+
+def link_cut(history: JointHistory) -> None:
+    """The two lose each other, and both reach the third vote."""
+    history.cut(*(server.host.id for server in history.world.pair))
+    history.wait(5)
+    history.commits(*history.world.pair)
+    history.settle()
+
+
+def all_cables_out(history: JointHistory) -> None:
+    """Until the primary steps down. The register may have granted its claim, and nobody has heard that."""
+    primary, world = history.primary, history.world
+    primary.copy.world.notice(primary.copy)
+    history.wait(history.random.uniform(0.0, 0.06))
+    for server in world.servers:
+        history.cut(server.host.id)
+    history.wait(primary.mirror.hold_s + 6)
+    history.settle()
+
+
+def daemons_hang(history: JointHistory) -> None:
+    """farmd and the agent of the primary hang, and its engine is well. farmd wakes after the takeover."""
+    lost = history.primary
+    assert lost.farmd is not None
+    lost.farmd.freeze(18 * SECOND)
+    _agent_hangs(lost, 22)
+    history.commits(lost.other, within_s=18)
+    history.wait(7)
+    history.settle()
+
+
+def farmd_wakes_as_secondary(history: JointHistory) -> None:
+    """The primary is replaced while its farmd hangs. Its copy is secondary before farmd hears of that."""
+    lost = history.primary
+    assert lost.farmd is not None
+    lost.farmd.freeze(9 * SECOND)
+    lost.has_slow_disk = True
+    history.cut(lost.host.id)
+    history.commits(lost.other)
+    history.world.network.cut.clear()
+    history.wait(9)
+
+
+def agent_is_late(history: JointHistory) -> None:
+    """That is no reason to end the application."""
+    primary = history.primary
+    _agent_hangs(primary, 2)
+    for _ in range(25):
+        history.wait(0.1)
+        assert primary.service.runs, "the application was ended"
+
+
+def swap(history: JointHistory) -> None:
+    primary = history.primary
+    primary.order(lambda daemon: daemon.module.swap())
+    history.commits(primary.other, within_s=3)
+
+
+def lost_during_handover(history: JointHistory) -> None:
+    """The secondary is lost while the application stops for a swap. The primary goes on, also with a new farmd."""
+    primary = history.primary
+    primary.order(lambda daemon: daemon.module.swap())
+    history.wait(0.01)
+    primary.copy.world.notice(primary.copy)
+    _goes_on_alone(history)
+    primary.crash(primary.farmd)
+    history.wait(4)
+    history.commits(primary)
+
+
+def back_again(history: JointHistory) -> None:
+    """A primary is replaced while its application runs, and is given the module again."""
+    cut_off(history)
+    history.wait(4)
+    swap(history)
+
+
+def old_copy_starts_first(history: JointHistory) -> None:
+    """After a power cut of everything the newest copy comes last."""
+    newest = _goes_on_alone(history)
+    for server in history.world.servers:
+        server.power_off()
+        if server is not newest:
+            server.power_on()
+    history.wait(7)
+    newest.power_on()
+    history.commits(newest, within_s=15)
+
+
+def old_copy_gets_the_vote(history: JointHistory) -> None:
+    """The two start without their link, and the one with the newest copy reaches the store later."""
+    newest = _goes_on_alone(history)
+    newest.power_off()
+    history.cut(newest.host.id)
+    for server in history.world.pair:
+        server.power_on()
+    history.until(lambda: newest.other.host.deadline_ns > history.world.now_ns, "nobody gets the vote")
+    history.world.network.cut -= {(newest.host.id, STORE), (STORE, newest.host.id)}
+    history.commits(newest, within_s=15)
+
+
+def stopped_with_newest_copy(history: JointHistory) -> None:
+    """The module is stopped where its newest data are, and that server's agent starts anew."""
+    newest = _goes_on_alone(history)
+    newest.order(lambda daemon: daemon.keeper.order("stop"))
+    history.wait(1)
+    newest.crash(newest.agent_process)
+    newest.other.power_on()
+    history.commits(newest.other, within_s=20)
+
+
+def fails_where_it_must_run(history: JointHistory) -> None:
+    """For a while the application does not start, and the module is stopped on the other server."""
+    primary = history.primary
+    primary.other.order(lambda daemon: daemon.keeper.order("stop"))
+    history.wait(2)
+    primary.service.is_broken = True
+    primary.service.end()
+    history.wait(5)
+    primary.service.is_broken = False
+    history.commits(primary, within_s=15)
+
+
+def given_back_while_farmd_hangs(history: JointHistory) -> None:
+    """The primary is replaced while its farmd hangs, so its application runs on. A person wants to hand back."""
+    lost = history.primary
+    assert lost.farmd is not None
+    lost.farmd.freeze(14 * SECOND)
+    history.cut(lost.host.id)
+    history.commits(lost.other)
+    history.world.network.cut.clear()
+    history.wait(5)
+    lost.other.order(lambda daemon: daemon.module.swap())
+    history.wait(9)
+    swap(history)  # farmd has woken, and has ended the application.

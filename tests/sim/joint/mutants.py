@@ -1,0 +1,192 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shipped code without one safeguard at a time, and the history that must notice. No mutant touches a model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from typing import Any
+
+from farmd.cluster.protocol.leases import Lease
+from farmd.cluster.protocol.settings import NEVER_NS, Settings
+from farmd.cluster.protocol.thirdvote import ThirdVote, VoteRecord
+from farmd.daemon import copyseen
+from farmd.daemon.mirrors import Mirrors
+from farmd.mirror.node import arbiters
+from farmd.mirror.node.calls import AgentCalls
+from farmd.mirror.node.oldapplication import OldApplication
+from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
+from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.nodes import NodeId
+from farmd.model.view import Roll
+from farmd.modules import takeover
+from farmd.modules.machine import ModuleCommand, ModuleMachine
+from farmd.modules.takeover import AllowApplication, CopyRole, PairCommand, PairSeen, TakeoverMachine
+from farmd.registers import majority
+from farmd.registers.majority import Answers
+from farmd.registers.voter import Voter, VoterAnswer, VoterAsk
+from tests.sim.joint import aimed
+from tests.sim.joint.history import JointHistory, play
+from tests.sim.joint.server import Third
+from tests.sim.mirror import mutants as of_mirror
+from tests.sim.patching import Patch, patched
+
+
+class JointMutant(StrEnum):
+    """What is wrong."""
+
+    LONG_LEASE = "membership: a lease lasts longer than the promises for it"
+    NO_FENCE = "membership: an engine keeps the connections of a database that has moved"
+    HASTY_VOTE = "third vote: taken while the other server's grant lasts"
+    VOTE_KEPT = "third vote: a server without the data keeps it"
+    ANY_CLAIM = "register: every claim is granted"
+    MINORITY = "register: one voter is enough"
+    VALUE_IN_MEMORY = "register: a voter answers before its disk has the value"
+    ALONE_UNASKED = "mirror: a primary goes on alone before the register allows it"
+    NOT_ASKED = "farmd: a primary asks for the clients without reading the register"
+    ONLY_NEWER = "agent: a copy that follows the new primary does not count as replaced"
+    HANDED_BACK = "agent: the primary does not hear that the old application may still run"
+    LATE_IS_DEAD = "farmd: an agent that answers late is taken for ended"
+    NOT_STOPPED = "module machine: the application runs on where it is not allowed"
+    GIVES_UP = "module machine: it gives up though no other server can run the module"
+    NOT_KILLED = "takeover machine: an application without its files is left running"
+    NOT_TOLD = "takeover machine: the mirror is not told that the view has dropped its peer"
+    LONELY = "takeover machine: a last primary that comes back alone waits for the other server"
+    NOT_NEEDED = "takeover machine: a server on which the module is stopped keeps the newest data to itself"
+
+
+_extend, _learn, _answer = Lease._extend, ThirdVote._learn, Voter.answer
+_is_replaced = AgentCalls._is_replaced
+_advance, _fail, _look = ModuleMachine._advance, ModuleMachine.fail, TakeoverMachine.look
+
+
+def _extend_longer(self: Lease, now_ns: int, voter: NodeId, sent_ns: int | None) -> bool:
+    return _extend(self, now_ns, voter, sent_ns and sent_ns + 4 * self._length_ns)
+
+
+def _seen_long_ago(self: ThirdVote, now_ns: int, record: VoteRecord) -> None:
+    _learn(self, now_ns, record)
+    self._seen_ns = NEVER_NS
+
+
+def _grants(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
+    return RegisterAnswer(True, Register(claim.new, node, register.moves + 1))
+
+
+def _any_roll(answers: Answers) -> Roll:
+    return next(iter(answers.values())).roll
+
+
+def _writes_nothing(self: Voter, ask: VoterAsk) -> VoterAnswer:
+    self._write = lambda *_: None
+    return _answer(self, ask)
+
+
+async def _never(*_: object) -> bool:
+    return False
+
+
+async def _only_as_primary(self: AgentCalls) -> bool:
+    return await _is_replaced(self) and self._agent.core.phase is MirrorPhase.PRIMARY
+
+
+def _runs_on(self: ModuleMachine) -> list[ModuleCommand]:
+    with patched([(self, "allowed", self.allowed or self.runs)]):
+        return _advance(self)
+
+
+def _counts_on_others(self: ModuleMachine, *what: Any, **how: Any) -> list[ModuleCommand]:
+    with patched([(self, "others_can", True)]):
+        return _fail(self, *what, **how)
+
+
+def _without_kill(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    return [each for each in _look(self, now_s, seen) if not isinstance(each, AllowApplication) or each.allowed]
+
+
+def _without_edge(self: TakeoverMachine, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    self._peer_was_there = False
+    return _look(self, now_s, seen)
+
+
+@dataclass(frozen=True, slots=True)
+class Hunt:
+    """How to make a mutant, where to look for it, and what must be said of it."""
+
+    mutated: Callable[[], AbstractContextManager[None]]
+    story: Callable[[JointHistory], None]
+    third: Third
+    told: str
+
+
+def _with(*patches: Patch) -> Callable[[], AbstractContextManager[None]]:
+    return partial(patched, patches)
+
+
+_M, _TWO_KERNELS, _STUCK = JointMutant, "buckets at", "nobody commits"
+HUNTS: dict[JointMutant, Hunt] = {
+    _M.LONG_LEASE: Hunt(_with((Lease, "_extend", _extend_longer)), aimed.cut_off, Third.WITNESS, _TWO_KERNELS),
+    _M.NO_FENCE: Hunt(_with((Settings, "fenced", frozenset())), aimed.daemons_hang, Third.WITNESS, _TWO_KERNELS),
+    _M.HASTY_VOTE: Hunt(_with((ThirdVote, "_learn", _seen_long_ago)), aimed.link_cut, Third.STORE, _TWO_KERNELS),
+    _M.VOTE_KEPT: Hunt(
+        _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_copy_gets_the_vote, Third.STORE, _STUCK
+    ),
+    _M.ANY_CLAIM: Hunt(
+        _with((arbiters, "decide", _grants)), aimed.old_copy_starts_first, Third.NODE, "without a synced write"
+    ),
+    _M.MINORITY: Hunt(
+        _with((majority, "roll_in_force", _any_roll), (majority, "majority_remembers", lambda _, some: bool(some))),
+        aimed.cut_off,
+        Third.WITNESS,
+        "both nodes acknowledge alone",
+    ),
+    _M.VALUE_IN_MEMORY: Hunt(
+        _with((Voter, "answer", _writes_nothing)), aimed.old_copy_starts_first, Third.WITNESS, _STUCK
+    ),
+    _M.ALONE_UNASKED: Hunt(
+        partial(of_mirror.mutated, of_mirror.Mutant.ALONE_BEFORE_CAS),
+        aimed.cut_off,
+        Third.STORE,
+        "both nodes acknowledge alone",
+    ),
+    _M.NOT_ASKED: Hunt(_with((Mirrors, "is_replaced", _never)), aimed.daemons_hang, Third.WITNESS, "with old data"),
+    _M.ONLY_NEWER: Hunt(
+        _with((AgentCalls, "_is_replaced", _only_as_primary)),
+        aimed.farmd_wakes_as_secondary,
+        Third.WITNESS,
+        "with old data",
+    ),
+    _M.HANDED_BACK: Hunt(
+        _with((OldApplication, "may_run_there", False)),
+        aimed.given_back_while_farmd_hangs,
+        Third.WITNESS,
+        "taken away and came back",
+    ),
+    _M.LATE_IS_DEAD: Hunt(
+        _with((copyseen, "_ROLES", copyseen._ROLES | {"silent": CopyRole.AWAY})),
+        aimed.agent_is_late,
+        Third.STORE,
+        "the application was ended",
+    ),
+    _M.NOT_STOPPED: Hunt(_with((ModuleMachine, "_advance", _runs_on)), aimed.swap, Third.STORE, _STUCK),
+    _M.GIVES_UP: Hunt(
+        _with((ModuleMachine, "fail", _counts_on_others)), aimed.fails_where_it_must_run, Third.STORE, _STUCK
+    ),
+    _M.NOT_KILLED: Hunt(_with((TakeoverMachine, "look", _without_kill)), aimed.back_again, Third.WITNESS, _STUCK),
+    _M.NOT_TOLD: Hunt(_with((TakeoverMachine, "look", _without_edge)), aimed.power_cut, Third.NODE, _STUCK),
+    _M.LONELY: Hunt(_with((takeover, "BOOT_PATIENCE_S", 1e9)), JointHistory.lose_primary, Third.STORE, _STUCK),
+    _M.NOT_NEEDED: Hunt(
+        _with((TakeoverMachine, "_is_needed", lambda *_: False)), aimed.stopped_with_newest_copy, Third.STORE, _STUCK
+    ),
+}
+
+
+def exposed(mutant: JointMutant, seed: int) -> str | None:
+    """How this seed exposes the mutant, if it does. Another failure than the one that is due does not count."""
+    hunt = HUNTS[mutant]
+    with hunt.mutated():
+        problem = play(seed, hunt.story, hunt.third).problem
+    return problem if hunt.told in problem else None

@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""All that the joint simulator replaces in the shipped code: clocks, chance, files, sockets and systemd."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from types import SimpleNamespace
+from typing import Any
+
+from farmd.base import waiting
+from farmd.base.patience import PatientWriter
+from farmd.checks import watch
+from farmd.daemon import keptprocess, thirdvote
+from farmd.daemon.pairfitness import PairFitness
+from farmd.host import systemd
+from farmd.host.cgroups import ControlGroup
+from farmd.mirror.connection.keys import Keys
+from farmd.mirror.node import status
+from farmd.modules import catalogue, checking, memory
+from farmd.modules.scripts import ScriptRunner
+from farmd.registers import voters
+from tests.sim.joint.daemon import AgentLine
+from tests.sim.joint.process import may_fail, run_coroutine_threadsafe, running
+from tests.sim.joint.server import here
+from tests.sim.patching import Patch
+
+_monotonic = time.monotonic
+
+
+def _now_s() -> float:
+    loop = asyncio._get_running_loop()
+    return _monotonic() if loop is None else loop.time()
+
+
+async def _nothing(*_: object) -> None:
+    pass
+
+
+async def _show(_: str) -> SimpleNamespace:
+    may_fail()
+    return SimpleNamespace(runs=here().service.runs, used_ns=0)
+
+
+def _save(_: object, now: memory.ModuleMemory) -> None:
+    may_fail()
+    here().memory = now
+
+
+def surroundings(rng: random.Random) -> list[Patch]:
+    """For one history, whose chance is `rng`."""
+    shared: Any = rng
+    return [
+        (time, "monotonic", _now_s),
+        (thirdvote, "boot_ns", lambda: running().clock.local(running().world.now_ns)),
+        (asyncio, "run_coroutine_threadsafe", run_coroutine_threadsafe),
+        (waiting, "_PHASE_S", rng.random()),
+        (watch, "random", shared),
+        (voters, "random", shared),
+        (voters, "random_bits", lambda: rng.getrandbits(64)),
+        # The lines to voters, store and agent.
+        (voters._VoterConnection, "_talk", lambda line, question: here().ask_voter(line.voter, question)),
+        (thirdvote, "open_store", lambda *_: here().world.store_for(running())),
+        (keptprocess, "Line", AgentLine),
+        (keptprocess, "reap", _nothing),
+        (keptprocess, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),
+        # Files.
+        (memory, "load", lambda _: here().memory),
+        (memory, "save", _save),
+        (memory, "boot_id", lambda: str(here().boots)),
+        (PatientWriter, "do", lambda _, action: action()),
+        (thirdvote.Marks, "read", lambda _: thirdvote.Marks()),
+        (Keys, "check", lambda *_: None),
+        (status, "why_unreachable", lambda *_: ""),
+        (status, "_mounted", lambda _: {}),
+        # The application is one service without scripts.
+        (systemd, "start", lambda *_: here().service.start()),
+        (systemd, "stop", lambda *_: here().service.stop()),
+        (systemd, "kill", lambda *_: here().service.kill()),
+        (systemd, "show", _show),
+        (systemd, "override", _nothing),
+        (checking, "build", lambda *_: here().service),
+        (ControlGroup, "kill", _nothing),
+        (ScriptRunner, "has", lambda *_: False),
+        (catalogue, "checkpoint_script", lambda _: ""),
+        (PairFitness, "run", _nothing),
+    ]

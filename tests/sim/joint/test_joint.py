@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The joint simulator's short form. `python -m bench.simulate_joint` is the long one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from farmd.modules.pairstate import PAIR_TRANSITIONS
+from farmd.modules.takeover import TakeoverMachine
+from tests.sim.arrows import differences, gone
+from tests.sim.joint import aimed
+from tests.sim.joint.history import JointHistory, formed, play
+from tests.sim.joint.mutants import HUNTS, JointMutant, exposed
+from tests.sim.joint.server import Third
+
+AIMED = dict.fromkeys([*((hunt.story, hunt.third) for hunt in HUNTS.values()), (aimed.all_cables_out, Third.WITNESS)])
+
+
+def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> None:
+    with gone(TakeoverMachine, "state") as states:
+        outcomes = [play(seed) for seed in range(15)]
+        outcomes += [play(0, story) for story in (aimed.swap, aimed.lost_during_handover)]
+
+    assert [one for one in outcomes if one.problem] == []
+    assert differences(PAIR_TRANSITIONS, states) == []
+
+
+@pytest.mark.parametrize(("story", "third"), AIMED)
+def test_the_shipped_code_stands_what_a_mutant_does_not(story: Callable[[JointHistory], None], third: Third) -> None:
+    with formed(0, third) as history:
+        story(history)
+
+
+@pytest.mark.parametrize("mutant", JointMutant, ids=lambda mutant: mutant.name)
+def test_shipped_code_that_lacks_a_safeguard_is_caught(mutant: JointMutant) -> None:
+    assert any(exposed(mutant, seed) for seed in range(10))
+
+
+@pytest.mark.parametrize("third", Third)
+def test_a_seed_is_the_same_history_each_time(third: Third) -> None:
+    """Else nobody could look into a seed that fails."""
+    logs = []
+    for _ in range(2):
+        with formed(1, third) as history:
+            aimed.cut_off(history)
+        logs.append(history.world.log)
+
+    assert logs[0] == logs[1]
