@@ -41,7 +41,7 @@ from farmd.modules.outside import TellWhy
 from farmd.modules.pairstate import PairState
 from farmd.modules.takeover import (
     AllowApplication,
-    AskForIt,
+    AskForHandover,
     CopyRole,
     CopySeen,
     DirectMirror,
@@ -49,7 +49,7 @@ from farmd.modules.takeover import (
     PairSeen,
     TakeoverMachine,
     TellPair,
-    can_go,
+    can_hand_over,
 )
 
 _LOOK_S = 0.5
@@ -131,8 +131,8 @@ class MirrorModule:
     @property
     def can_move(self) -> bool:
         """Whether the module runs here, and would move to the other node if this node were drained."""
-        pair = self._keeper.config.pair
-        return self._seen.copy.role is CopyRole.PRIMARY and can_go(self._seen) and pair is not None and pair.by_itself
+        pair, seen = self._keeper.config.pair, self._seen
+        return seen.copy.role is CopyRole.PRIMARY and can_hand_over(seen) and pair is not None and pair.by_itself
 
     def problems(self) -> Iterator[ProblemData]:
         """What would keep the other node from taking the module over, even if all is well here."""
@@ -232,7 +232,7 @@ class MirrorModule:
     async def _step(self) -> bool:
         """Ask the machine once, and carry out its commands. Returns whether the mirror got an order."""
         commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._look()))
-        self._keeper.note_others(can=can_go(self._seen))
+        self._keeper.note_others(can=can_hand_over(self._seen))
         for command in commands:
             match command:
                 case AllowApplication(allowed, at_once):
@@ -241,10 +241,10 @@ class MirrorModule:
                     self._tell(kind, text, text.partition(": ")[2])
                 case DirectMirror(verb):
                     await self._direct(verb)
-                case AskForIt(if_idle=True):
+                case AskForHandover(if_idle=True):
                     with suppress(FarmError):
                         await self._mirrors.order(self._mirror.name, "ask-if-idle", {})
-                case AskForIt():
+                case AskForHandover():
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
 
@@ -252,7 +252,7 @@ class MirrorModule:
         """Hide a drain or swap from the machine until the application has written its memory to disk."""
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
-        elif seen.runs and can_go(seen) and not self._checkpoint.is_over():
+        elif seen.runs and can_hand_over(seen) and not self._checkpoint.is_over():
             return replace(seen, drained=False)
         elif self._shall_leave:
             self._shall_leave = False

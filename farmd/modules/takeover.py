@@ -130,13 +130,13 @@ class TellPair:
 
 
 @dataclass(frozen=True, slots=True)
-class AskForIt:
+class AskForHandover:
     """Have the primary hand over. `if_idle`: only if no program uses its files, as farmd does not run there."""
 
     if_idle: bool = False
 
 
-PairCommand = DirectMirror | AllowApplication | TellPair | AskForIt
+PairCommand = DirectMirror | AllowApplication | TellPair | AskForHandover
 
 
 class TakeoverMachine:
@@ -289,7 +289,7 @@ class TakeoverMachine:
 
     def _why_to_leave(self, seen: PairSeen) -> str:
         """Why the other node shall have the module, which can take it; "" if it stays."""
-        if not (self._by_itself and can_go(seen)):
+        if not (self._by_itself and can_hand_over(seen)):
             return ""
         if seen.drained:
             return "its server is drained"
@@ -359,7 +359,7 @@ class TakeoverMachine:
         text = f"asks {self._peer} to hand over: {self._peer} is primary, but {why}"
         news: list[PairCommand] = [] if self._has_asked else [TellPair("module.asks", text)]
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
-        return [*news, AskForIt(if_idle=seen.peer_in_view)]
+        return [*news, AskForHandover(if_idle=seen.peer_in_view)]
 
     def _obstacle(self, seen: PairSeen) -> Obstacle | None:
         """Why this node must not take over now, however long nobody serves."""
@@ -396,7 +396,7 @@ class TakeoverMachine:
         return DirectMirror(verb)
 
 
-def can_go(seen: PairSeen) -> bool:
+def can_hand_over(seen: PairSeen) -> bool:
     """The other node could take the module from this one now."""
     return seen.copy.in_sync and seen.in_view and seen.peer_in_view and not _is_unfit_there(seen)
 

@@ -20,7 +20,7 @@ from farmd.modules.takeover import (
     SILENT_PATIENCE_S,
     UNFENCED_S,
     AllowApplication,
-    AskForIt,
+    AskForHandover,
     CopyRole,
     CopySeen,
     DirectMirror,
@@ -54,7 +54,7 @@ class Node:
         return [
             each.verb if isinstance(each, DirectMirror) else each.allowed
             for each in commands
-            if not isinstance(each, TellPair | AskForIt)
+            if not isinstance(each, TellPair | AskForHandover)
         ]
 
     def after(self, seconds: float, copy: CopySeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
@@ -164,7 +164,7 @@ def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_ov
     assert node.look() == []
     assert node.after(FENCED_S - 0.1) == []
     asked = node.machine.look(node.now_s + 0.2, node.seen)
-    assert asked[-1] == AskForIt()
+    assert asked[-1] == AskForHandover()
     assert node.after(0.3) == [], "not each time it looks"
 
 
@@ -172,7 +172,7 @@ def test_a_primary_without_farmd_is_asked_for_data_that_no_program_uses() -> Non
     """Somebody stopped the application, then farmd: nobody there would ever start it again."""
     node = Node()
     assert node.look(peer_wanted=False) == []
-    assert node.machine.look(node.now_s + FENCED_S, node.seen)[-1] == AskForIt(if_idle=True)
+    assert node.machine.look(node.now_s + FENCED_S, node.seen)[-1] == AskForHandover(if_idle=True)
 
 
 def test_without_a_third_vote_a_person_decides_about_a_silent_primary() -> None:
