@@ -161,7 +161,9 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
         raise Refused(f"{address}:{port}", cause, step)
     with suppress(FarmError):  # It does not run.
         if session.client().status().data["farm"] == farm:
-            anew = f"If it was removed there, run `farmctl leave` and move {founding.FOLDER / FARM_TOML} away first"
+            anew = (
+                f"If the cluster has removed it, run `farmctl leave` and move {founding.FOLDER / FARM_TOML} away first"
+            )
             session.done(f"{name} is in cluster {farm} already: nothing to do. {anew}.", node=name)
             return True
     _start(session, name)

@@ -144,7 +144,7 @@ def render(data: Explanation, node: str, style: Style) -> str:
         service = at_port(data["vip"] or "any VIP", data.get("ports") or data["vport"])
         lines.append(_line("rule", f"{data['rule']}  {service}/{data['protocol']}, affinity {data['affinity']}"))
     elif packet != PacketKind.LOST_FRAGMENT:
-        lines.append(_line("rule", f"none: {data['vip']} chooses the node for this packet by {data['affinity']}"))
+        lines.append(_line("rule", f"none: this packet goes by the affinity of {data['vip']}, {data['affinity']}"))
     lines += [
         _line("key", f"{data['key']}{ignored}"),
         _line("hash", f"siphash-1-3 = {data['hash']} -> bucket {data['bucket']} of {BUCKETS}, group {data['group']}"),

@@ -122,7 +122,7 @@ def _half_done(node: str) -> Iterator[None]:
     try:
         yield
     except (PeerError, TimedOut) as error:
-        step = f"{error.next_step}. {node} is out only when this has ended: then run `farmctl remove {node}` again"
+        step = f"{error.next_step}. Then run `farmctl remove {node}` again: {node} may still know the cluster's keys"
         raise type(error)(error.subject, error.cause, step) from error
 
 

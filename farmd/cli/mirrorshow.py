@@ -88,7 +88,7 @@ def _work(data: dict[str, Any]) -> list[str]:
     if data["dirty"]:
         changed = f"{in_bytes(data['dirty']['bytes'])} in {data['dirty']['files']} files"
         if data["dirty"]["more"]:
-            lines.append(f"  to send     what a comparison of everything finds, at least {changed}")
+            lines.append(f"  to send     at least {changed}; the resync will compare everything")
         else:
             lines.append(f"  to send     {changed} changed since the peer was lost, as far as this process knows")
     if data["resync"]:

@@ -255,7 +255,7 @@ def _facts(status: FarmStatus, now: str) -> str:
         since = f" {age(view['since'], now)} ago" if view["since"] else ""
         seen = f"epoch {view['epoch']}, {'started' if view['started'] else 'not in force yet, proposed'}{since}"
     outside = status["delivery"] == "external"
-    over = "over: the health URLs of this node say 503" if outside else "over: this node accepts nothing"
+    over = "ended: the health URLs of this node say 503" if outside else "ended: this node accepts nothing"
     left = f"valid, {duration(lease['left_seconds'])} left" if lease["valid"] else over
     facts = [
         ("view", seen),

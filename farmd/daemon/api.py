@@ -189,7 +189,7 @@ class _Api:
         alone = (await Body.read(request, {"alone"})).value("alone", bool, default=False)
         if alone and not request.state.caller.role.may(AccessRole.ADMIN):
             step = f"Log in as somebody with the role {AccessRole.ADMIN}"
-            raise NotPermitted("--alone", "if the other servers run, the writes of one side are lost", step)
+            raise NotPermitted("--alone", "it can lose data, so only an administrator may use it", step)
         return await self._backend.ready(_member(request), alone=alone)
 
     async def set_weight(self, request: Request) -> Operation:

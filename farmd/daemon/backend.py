@@ -126,7 +126,7 @@ class DaemonBackend(ServerBackend):
         """Carry a person's order out, and answer with `text`. The answer says so if the order still waits."""
         if await carry_out(self._engine, **order, lasting=True) is not None:
             return Operation(accepted=True, text=text)
-        step = "Watch `farmctl status`. To take the order back meanwhile, use this server"
+        step = "Watch `farmctl status`. Until it is carried out, only this server can take the order back"
         return Operation(accepted=True, text=f"ordered, but not carried out yet: {text}. {step}")
 
     async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:

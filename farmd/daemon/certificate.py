@@ -23,7 +23,11 @@ from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 _LOOK_S = 3600.0
 _WARNED_DAYS = 30
 _ENDING = (
-    (AUTHORITY, "the cluster's authority ends {days}; then servers refuse each other's orders", "Run `farmctl rekey`"),
+    (
+        AUTHORITY,
+        "the certificate of the cluster's authority ends {days}; then servers refuse each other's orders",
+        "Run `farmctl rekey`",
+    ),
     (
         founding.NAMED,
         "the certificate that this server's console shows to browsers that use a host name ends {days}",

@@ -108,7 +108,7 @@ def explain(
     )
 
 
-_LOST = "its ports are in the first fragment, and the rules of this VIP and protocol do not all steer alike"
+_LOST = "only the first fragment has the ports, and on this VIP the choice of the node depends on them"
 
 
 def _case(config: FarmConfig, question: Question) -> _Case:
@@ -215,7 +215,7 @@ def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
     """The weight that counts, or why there is none."""
     if node in view.drained:
         weight = view.weight(group, node)
-        return f"{weight} (drained, but nobody else can serve as much)" if weight else "drained"
+        return f"{weight} (drained, but no other node can replace it)" if weight else "drained"
     if view.hindered and node in view.hindered[group]:
         return f"0 ({hindrance_of(report, node, group).word})"
     return str(view.weight(group, node))

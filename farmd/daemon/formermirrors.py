@@ -69,7 +69,7 @@ class FormerMirrors:
             return []
         status = await self._mirrors.status(name)
         if status["role"] == "silent":
-            raise TimedOut(f"mirror {name}", "it does not answer", "It is asked again")
+            raise TimedOut(f"mirror {name}", "it does not answer", "Wait: farmd asks it again")
         history = status.get("history", [])
         if history and history[-1]["node"] != status["node"]:
             # Else: 1. the mirror is stopped, and tells no history any more; 2. farmd is reloaded, asks again, and

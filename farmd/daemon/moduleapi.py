@@ -33,7 +33,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         verb, accept = str(request.path_params["verb"]), body.value("accept", str, default="")
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
             step = f"Leave --accept out, or log in as somebody with the role {AccessRole.ADMIN}"
-            raise NotPermitted(f"--accept {accept}", "it gives up data that clients were told are safe", step)
+            raise NotPermitted(f"--accept {accept}", "it can lose data, so only an administrator may use it", step)
         return await host.order(_name(request), verb, body.value("cause", str, default=""), accept)
 
     async def set_resource(request: Request) -> Operation:

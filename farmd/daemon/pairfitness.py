@@ -34,7 +34,7 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
 _SAME_USERS = "Give it the same number on both servers: see `Both servers alike` in docs/modules.md"
-_ADD_AGAIN = "Name it in `directories`: run `farmctl module remove {0}`, then add it again. Its data stay"
+_ADD_AGAIN = "Run `farmctl module remove {0}`, then add the module again with that directory, too. Its data stay"
 
 
 class PairFitness:
@@ -106,7 +106,9 @@ class PairFitness:
         """Find a service whose program file was replaced. If an update stops a service, farmd restarts it too early."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
-            argv = systemd.unconfined(["readlink", f"/proc/{pid}/exe"], "farmd looks at a program", Path("/"), ())
+            argv = systemd.unconfined(
+                ["readlink", f"/proc/{pid}/exe"], "farmd checks a service's program", Path("/"), ()
+            )
             program = (await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() if pid else ""
             if program.endswith(_REPLACED):
                 wrong = f"still runs {program.removesuffix(_REPLACED)} as it was before an update"
@@ -124,7 +126,7 @@ class PairFitness:
                 port = f"{rule.ports.start}/{rule.protocol}"
                 return f"{before}another program listens on port {port}", "End that program: `ss -lnp` names it"
         copy = next(iter((await self._mirrors.status(self._config.name))["copies"].values()))
-        argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd looks whose data these are", Path("/"), ())
+        argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         wrong = whose(owner, user, works_in=bool(self._config.pair and self._config.pair.works_in))
@@ -156,4 +158,4 @@ def whose(owner: int, user: str, *, works_in: bool) -> str:
         number = int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:
         return f"there is no user {user} here"
-    return "" if number == owner else f"{user} is user {number} here, and {owner} on {{0}}, whose files it has to open"
+    return "" if number == owner else f"{user} has the uid {number} here, but its files from {{0}} have the uid {owner}"

@@ -53,7 +53,7 @@ class StandbyTrial:
         """Start one now. Raises FarmError if that cannot be."""
         name, config = f"module {self._keeper.config.name}", self._keeper.config
         if self._keeper.standing != _STANDBY:
-            cause = f"it is {self._keeper.state} on this node, and only a standby is tried"
+            cause = f"it is {self._keeper.state} on this node, and only a standby can be tried on a clone"
             raise Refused(name, cause, "See `farmctl module list`")
         if self._running:
             raise Refused(name, "its standby is being tried now", "Wait for the end: see `farmctl events`")

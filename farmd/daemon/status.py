@@ -187,7 +187,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
         yield ProblemData(
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
-            next_step=f"Run `farmctl apply` on {newer[0]}; it brings both to {', '.join(older) or 'all nodes'}",
+            next_step=f"Run `farmctl apply` on {newer[0]}; "
+            f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}",
         )
 
 

@@ -113,7 +113,11 @@ class StoryDesk(Part):
         problems = []
         if self._unsent:
             step = "Mend that, then run `farmctl story test`"
-            problems.append(ProblemData(severity="warning", text=f"nobody was told: {self._unsent}", next_step=step))
+            problems.append(
+                ProblemData(
+                    severity="warning", text=f"a message of [notify] was not sent: {self._unsent}", next_step=step
+                )
+            )
         unwanted = [story for story in self._kept() if not story["ordered"]]
         return PartStatus([_brief(story) for story in unwanted[-_SHOWN:]], tuple(problems))
 
@@ -273,7 +277,7 @@ class StoryDesk(Part):
         await Body.read(request, set())
         if self._config.notify is None:
             step = 'Write a table [notify] with mail = ["you@example.com"] into farm.toml, then run `farmctl apply`'
-            raise Refused("messages", "farm.toml does not say where they go", step)
+            raise Refused("messages about failovers", "farm.toml does not say where they go", step)
         me = self._config.me.name
         now_ms = _now_ms()
         draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)

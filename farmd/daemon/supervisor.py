@@ -181,7 +181,9 @@ class EngineSupervisor:
             known = self._configs.store.roll()
             roll = Roll(NO_BALLOT, (self._config.voters,)) if known is None else read_roll(known)
             if serves and roll.quorum({me.id, *(peer.id for peer in report.peers if peer.state not in SILENT)}):
-                raise Refused(f"{me.name} alone", "a majority of the voters is there", "See `farmctl status`")
+                raise Refused(
+                    f"{me.name} alone", "that is not needed: a majority of the voters is there", "See `farmctl status`"
+                )
             ballots = [roll.since]
             latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
             with writing(self._config.state_dir, "Make room on its disk"):

@@ -107,7 +107,8 @@ def clock(facts: HostFacts) -> Finding:
     if facts.clock_source in _CLOCK_STOPS:
         return warn(
             "clock-source",
-            f"{facts.clock_source} stands still while this virtual machine is paused, so it may go on serving too long",
+            f"the clock {facts.clock_source} stands still while this virtual machine is paused, "
+            "so after a pause this node may serve clients that other nodes have taken over",
             "Do not pause or migrate it while it serves, or boot it with clocksource=tsc if the host's TSC is stable",
         )
     if facts.clock_source in _CLOCK_SLOW:

@@ -87,12 +87,12 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     driver = facts.interface.driver or kind or "an unknown driver"
     native = _is_native(facts, wanted)
     if kind == "bond" and not native:
-        return ok("attach-mode", f"{facts.name}: generic, as a bond would hand the filter on to its members")
+        return ok("attach-mode", f"{facts.name}: generic, as in native mode a bond passes the filter to its NICs")
     if kind == "veth" and directed:
         how = (
             "native, because farm.toml says so"
             if native
-            else "generic, which forwards frames with any settings of the veth's other end"
+            else "generic, so forwarding works however the veth's other end is set up"
         )
         return ok("attach-mode", f"{facts.name}: {how}")
     if kind == "veth" and native:
@@ -118,7 +118,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     return warn(
         "attach-mode",
         f"{facts.name}: {driver} probably has no native XDP, so each packet will cost more",
-        "The farm works so. For more packets a second use a NIC whose driver has XDP",
+        "The farm works all the same. For more packets a second use a NIC whose driver has XDP",
     )
 
 

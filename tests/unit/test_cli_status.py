@@ -95,7 +95,7 @@ farm web as node1 sees it (serving): NOT HEALTHY: this node has no lease; node3 
    -> Look at it
 
   view      epoch 12, started 3m12s ago
-  lease     over: this node accepts nothing
+  lease     ended: this node accepts nothing
   profile   exclusive, exclusive=false
   delivery  flood
   VIPs      10.77.0.100, fd77::100

@@ -120,7 +120,7 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
     report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
     assert problems(report) == [
         "warning: farm.toml or the hash key of node2 is not in force: other nodes have another one. "
-        "Run `farmctl apply` on node2; it brings both to node1, node3"
+        "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3"
     ]
 
 

@@ -33,7 +33,7 @@ MARIADB = next(entry for entry in catalogue.entries() if entry.name == "mariadb"
         (1, "daemon", True, ""),
         (1, "1", True, ""),
         (0, "daemon", True, ""),
-        (1, "bin", True, "bin is user 2 here, and 1 on {0}"),
+        (1, "bin", True, "bin has the uid 2 here, but its files from {0} have the uid 1"),
         (1, "bin", False, ""),
         (54321, "", False, "its files belong to user 54321 of {0}"),
         (1, "no-such-user", True, "there is no user no-such-user here"),

@@ -154,7 +154,7 @@ def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
             with pytest.raises(PeerError, match=r"answers, but is new and does not count yet; \S+: answers;"):
                 await voters.carry_out(Change(NAME, None, b"", random_bits))
         part = _daemon_part(folder, {})
-        assert ["does not count for mirrors yet" in one["text"] for one in (await part.show()).problems] == [True]
+        assert ["cannot vote on a mirror's primary" in one["text"] for one in (await part.show()).problems] == [True]
         _disk(folder, NodeId(1)).forget(frozenset())
         assert (await part.show()).problems == []
 
