@@ -6,9 +6,9 @@
 #include <stdint.h>
 
 enum checksum_mode {
-	CHECKSUM_SYNC = 0,   // make the target equal
+	CHECKSUM_COPY = 0,   // make the target equal
 	CHECKSUM_VERIFY = 1, // compare and name what differs, change nothing
-	CHECKSUM_DIFF = 2    // compare, count what a sync would move, measure the link
+	CHECKSUM_DIFF = 2    // compare, count what CHECKSUM_COPY would send, measure the link
 };
 
 enum checksum_reads {

@@ -49,8 +49,8 @@ static void folder_was_made(void *context, const char *folder, int replaced)
 		target_fail(target, ENOMEM, "creating", folder, "");
 }
 
-// Opens the directory; a sync replaces anything else that has its name. So call this only when the source has said that
-// the path is still a directory.
+// Opens the directory; a copying pass replaces anything else that has its name. So call this only when the source has
+// said that the path is still a directory.
 static int open_folder(struct target *target, struct listing *listing)
 {
 	const char *path = listing->folder->path;

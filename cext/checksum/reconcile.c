@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Makes one name like the source's, as judge.c has found it: type, links, metadata. Contents follow in contents.c.
 //
-//   verdict          a sync                                            a comparison
+//   verdict          a copying pass                                    a comparison
 //   NAME_EQUAL       nothing                                           nothing
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
 //   NAME_LINK        deletes what is here, makes a link                reports it

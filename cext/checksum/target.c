@@ -400,7 +400,7 @@ int checksum_run_target(const struct checksum_options *options, struct checksum_
 	}
 	run_open(&target->run, options, progress, error);
 	pthread_mutex_init(&target->lock, NULL);
-	target->writes = options->mode == CHECKSUM_SYNC;
+	target->writes = options->mode == CHECKSUM_COPY;
 	if (memo_open(&target->memo, &target->run) == 0) {
 		struct digest ids[2] = {target->memo.kept.id, target->memo.partial.id};
 

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// The target: the side that is made equal. A *sync* changes its tree; a *comparison* only reports what differs. The
-// target leads the run: compares directories by digest, asks for the lists of those that differ, then for the blocks of
-// files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and hash.
+// The target: the side that is made equal. A *copying pass* changes its tree; a *comparison* only reports what differs.
+// The target leads the run: compares directories by digest, asks for the lists of those that differ, then for the
+// blocks of files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and
+// hash.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -80,7 +81,7 @@ struct target {
 	uint32_t next_number;
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
 	size_t jobs;
-	int writes; // a sync, not only a comparison
+	int writes; // a copying pass, not only a comparison
 	int has_changed;
 	int scanned, committed;
 	uint64_t probed;

@@ -24,17 +24,17 @@ enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
 	// These events say what a change is about to touch (dirty.c). The first change in an extent gets a coarse
 	// event, and waits for mirror_confirm(number). While the peer is away, changes also get fine events.
-	MIRROR_EVENT_DATA,	       // bytes [offset, offset + length) of `handle`, rounded to extents
-	MIRROR_EVENT_INODE,	       // attributes of `handle`
-	MIRROR_EVENT_NAMES,	       // names in the directory `handle`, and its files up to 1 MiB
-	MIRROR_EVENT_OVERFLOW,	       // events up to `number` were lost: anything may have changed
-	MIRROR_EVENT_CHECKPOINT,       // everything that events up to `offset` named is on both disks
-	MIRROR_EVENT_WHOLE,	       // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
-	MIRROR_EVENT_NAME,	       // the name `text` in the directory `handle`, and what is below
-	MIRROR_EVENT_ANNOUNCING_AGAIN, // answers mirror_announce_again: from here on each extent is reported again
-	MIRROR_EVENT_ATTACHED,	       // a peer is attached: the copies were equal, and later changes go to both
-	MIRROR_EVENT_DISK_FAILED,      // this node's disk failed; text = why
-	MIRROR_EVENT_SLOW	       // changes wait for the peer's disk, which is slow or full
+	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to extents
+	MIRROR_EVENT_INODE,	      // attributes of `handle`
+	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB
+	MIRROR_EVENT_OVERFLOW,	      // events up to `number` were lost: anything may have changed
+	MIRROR_EVENT_CHECKPOINT,      // everything that events up to `offset` named is on both disks
+	MIRROR_EVENT_WHOLE,	      // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
+	MIRROR_EVENT_NAME,	      // the name `text` in the directory `handle`, and what is below
+	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again
+	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the copies were equal, and later changes go to both
+	MIRROR_EVENT_DISK_FAILED,     // this node's disk failed; text = why
+	MIRROR_EVENT_SLOW	      // changes wait for the peer's disk, which is slow or full
 };
 
 // The file handle of an inode. The low 16 bits of `type` are the file system's type of handle. The bits above are the
@@ -124,9 +124,9 @@ int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room)
 // change waits for the same thread to confirm its event.
 int mirror_checkpoint(struct mirror *fs);
 void mirror_confirm(struct mirror *fs, uint64_t number);
-// Makes the data path report every extent again. MIRROR_EVENT_ANNOUNCING_AGAIN marks the moment, between two changes,
+// Makes the data path report every extent again. MIRROR_EVENT_REPORTING_AGAIN gives the moment, between two changes,
 // from which it does. The thread that confirms events must not call this either.
-void mirror_announce_again(struct mirror *fs);
+void mirror_report_again(struct mirror *fs);
 void mirror_read_stats(struct mirror *fs, struct mirror_stats *stats);
 
 // TLS 1.3 over a connected socket; both nodes show a certificate. On failure NULL, and a sentence in `error`.

@@ -178,7 +178,7 @@ static int set_attributes(struct worker *worker, struct inode *inode, struct op 
 		op->size = sizeof(struct fuse_attr_out);
 	}
 	inode_put(inode, setting.fd);
-	times_mark(worker->fs, inode);
+	times_note(worker->fs, inode);
 	return error;
 }
 

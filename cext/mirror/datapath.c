@@ -269,11 +269,11 @@ int mirror_checkpoint(struct mirror *fs)
 	return code;
 }
 
-void mirror_announce_again(struct mirror *fs)
+void mirror_report_again(struct mirror *fs)
 {
 	HOLD_WRITE_LOCK(&fs->changes_lock);
 	HOLD_LOCK(&fs->stream_lock);
-	event_put(fs, &(struct mirror_event){.kind = MIRROR_EVENT_ANNOUNCING_AGAIN});
+	event_put(fs, &(struct mirror_event){.kind = MIRROR_EVENT_REPORTING_AGAIN});
 	fs->report_round++;
 }
 

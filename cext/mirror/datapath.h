@@ -59,7 +59,7 @@ struct inode {
 	// `path_fd` can read and write. inode_open() stores this flag after `path_fd`, and loads it before `path_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
-	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_mark()
+	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_note()
 	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
 	// write without a system call.
 	atomic_bool has_no_capability;
@@ -272,7 +272,7 @@ int inodes_start(struct mirror *fs);
 void inodes_free(struct mirror *fs);
 
 // times.c: modification times are sent at fsync and once a second
-void times_mark(struct mirror *fs, struct inode *inode);
+void times_note(struct mirror *fs, struct inode *inode);
 void times_send(struct mirror *fs, struct inode *inode);
 void times_send_all(struct mirror *fs);
 // The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time and frees the

@@ -24,7 +24,7 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// Every extent is reported anew after a checkpoint, after mirror_announce_again(), and when the peer comes or goes.
+// Every extent is reported anew after a checkpoint, after mirror_report_again(), and when the peer comes or goes.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)

@@ -167,7 +167,7 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 		done = write_both(fs, inode, fd, in, op, &error);
 	}
 	inode_put(inode, fd);
-	times_mark(fs, inode);
+	times_note(fs, inode);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)done};
 	op->size = sizeof(struct fuse_write_out);
 	return done ? 0 : error;

@@ -46,7 +46,7 @@ static int make_link(struct worker *worker, struct inode *parent, struct inode *
 	if (!error) {
 		fill_entry(fs, (void *)op->reply, op->entry, &st);
 		op->size = sizeof(struct fuse_entry_out);
-		times_mark(fs, parent);
+		times_note(fs, parent);
 	}
 	inode_put(parent, dir);
 	return error;
@@ -108,7 +108,7 @@ static void send_removal(struct mirror *fs, struct inode *parent, const char *na
 		if (victim)
 			tree_unname(fs, victim);
 	}
-	times_mark(fs, parent);
+	times_note(fs, parent);
 }
 
 static int remove_name(struct worker *worker, struct inode *parent, struct op *op, void *context)
@@ -183,8 +183,8 @@ static void send_move(struct mirror *fs, const struct move *move, struct op *op)
 		if (target && move->flags & RENAME_EXCHANGE)
 			tree_name(fs, target, move->from, move->name);
 	}
-	times_mark(fs, move->from);
-	times_mark(fs, move->to);
+	times_note(fs, move->from);
+	times_note(fs, move->to);
 }
 
 // Whether the move would change what is excluded.

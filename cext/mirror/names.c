@@ -115,7 +115,7 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 	op->entry = making->inode;
 	atomic_store(&making->inode->has_no_capability, true);
 	if (making->inode->excluded) {
-		times_mark(fs, making->parent); // the directory has a new time, even if the peer does not get the name
+		times_note(fs, making->parent); // the directory has a new time, even if the peer does not get the name
 		return 0;
 	}
 	change.other = making->inode;
@@ -126,8 +126,8 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 	change.frame.gid = worker->in->gid;
 	change.frame.rdev = making->rdev;
 	stream_change(fs, &change);
-	times_mark(fs, making->inode);
-	times_mark(fs, making->parent);
+	times_note(fs, making->inode);
+	times_note(fs, making->parent);
 	return 0;
 }
 

@@ -51,7 +51,7 @@ static int allocate_range(struct worker *worker, struct inode *inode, struct op 
 			stream_change(fs, &change);
 	}
 	inode_put(inode, fd);
-	times_mark(fs, inode);
+	times_note(fs, inode);
 	return error;
 }
 
@@ -130,7 +130,7 @@ static void copy_range(struct worker *worker, struct inode *from, struct inode *
 	if (done < 0)
 		op->error = (int)done;
 	inode_put(from, from_fd);
-	times_mark(fs, to);
+	times_note(fs, to);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)(done < 0 ? 0 : done)};
 	op->size = sizeof(struct fuse_write_out);
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What the secondary's disk must do: the queue of fsyncs that came in the stream, and a mark if the disk fails.
+// What the secondary's disk must do: the queue of fsyncs that came in the stream, and a flag file if the disk fails.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include "datapath.h"
 
-void times_mark(struct mirror *fs, struct inode *inode)
+void times_note(struct mirror *fs, struct inode *inode)
 {
 	if (inode->excluded || atomic_load(&inode->times_dirty))
 		return;
@@ -21,7 +21,7 @@ void times_mark(struct mirror *fs, struct inode *inode)
 }
 
 // stream_lock held. Clears `times_dirty` before the caller reads the time. So no change is missed: if one comes after
-// that reading, times_mark() finds the mark cleared, and lists the file again.
+// that reading, times_note() finds the flag cleared, and lists the file again.
 static void unlist(struct inode *inode)
 {
 	*inode->times_at = inode->times_next;

@@ -39,7 +39,7 @@ class Outcome:
     @property
     def equal(self) -> bool:
         """The target equals the source now."""
-        return self.complete and (self.mode is PassMode.SYNC or self.progress.files_differing == 0)
+        return self.complete and (self.mode is PassMode.COPY or self.progress.files_differing == 0)
 
 
 def _words() -> argparse.Namespace:
@@ -65,7 +65,7 @@ def _options(words: argparse.Namespace, root: Path, end: str) -> Options:
     return Options(
         root=root,
         memo=Path(f"{words.memo}.{end}") if words.memo else None,
-        mode=PassMode.VERIFY if words.verb == "verify" else PassMode.SYNC,
+        mode=PassMode.VERIFY if words.verb == "verify" else PassMode.COPY,
         reads=Reads.QUICK if getattr(words, "quick", False) else Reads.CONTENTS,
         threads=words.threads,
         resume=getattr(words, "resume", False),

@@ -305,7 +305,7 @@ def test_a_rate_is_kept(pair: tuple[Path, Path]) -> None:
     source, target = pair
     (source / "f").write_bytes(os.urandom(6_000_000))
     since = time.monotonic()
-    run(source, target, Options(target, mode=PassMode.SYNC, rate_bytes_s=4_000_000))
+    run(source, target, Options(target, mode=PassMode.COPY, rate_bytes_s=4_000_000))
     assert time.monotonic() - since > 0.8  # 6 MB less what may burst, at 4 MB/s
 
 

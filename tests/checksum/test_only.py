@@ -41,7 +41,7 @@ def test_what_a_whole_run_found_is_found_again_and_can_be_mended(pair: tuple[Pat
         first = run(source, target, Options(target, mode=PassMode.VERIFY)).findings
         again = only(pair, first, PassMode.VERIFY).findings
         assert {one.path for one in again} == {one.path for one in first}
-        only(pair, first, PassMode.SYNC)
+        only(pair, first, PassMode.COPY)
         assert differences(source, target) == []
         assert verify(source, target) == set()
 
@@ -55,7 +55,7 @@ def test_nothing_else_is_looked_at_or_changed(pair: tuple[Path, Path]) -> None:
     (source / "folder/missing").touch()
     (target / "extra").touch()
     kept = (target / "other").read_bytes()
-    outcome = only(pair, (Difference(DifferenceKind.DATA, b"named", 0),), PassMode.SYNC)
+    outcome = only(pair, (Difference(DifferenceKind.DATA, b"named", 0),), PassMode.COPY)
     assert {one.path for one in outcome.findings} - {b""} == {b"named"}
     assert outcome.progress.bytes_hashed <= 4 * 100_000
     assert (target / "named").read_bytes() == (source / "named").read_bytes()
@@ -65,7 +65,7 @@ def test_nothing_else_is_looked_at_or_changed(pair: tuple[Path, Path]) -> None:
 
 def test_no_name_at_all_is_nothing_to_do(pair: tuple[Path, Path]) -> None:
     (pair[0] / "file").touch()
-    assert only(pair, (), PassMode.SYNC).findings == ()
+    assert only(pair, (), PassMode.COPY).findings == ()
     assert os.listdir(pair[1]) == []
 
 
@@ -77,5 +77,5 @@ def test_a_path_that_leads_out_is_of_no_use(pair: tuple[Path, Path]) -> None:
     (pair[1] / "away").symlink_to(pair[1].parent)
     for path in (b"../outside", b"away/outside", b"away/outside2", b"/etc/passwd"):
         with contextlib.suppress(FarmError):  # refused, or nothing there: either will do
-            only(pair, (Difference(DifferenceKind.MISSING, path, 0),), PassMode.SYNC)
+            only(pair, (Difference(DifferenceKind.MISSING, path, 0),), PassMode.COPY)
     assert outside.read_text() == "untouched"

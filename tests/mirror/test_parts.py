@@ -171,7 +171,7 @@ def test_the_checksum_engine_compares_all_directories_as_one_tree(disks: list[Pa
     memos = tmp_path / "memos"
     memos.mkdir()
     source, target = _composed(*disks), _composed(*copies)
-    _compare(source, target, PassMode.SYNC, memos)
+    _compare(source, target, PassMode.COPY, memos)
     assert {path.name for path in copies[0].iterdir()} == {"sub", "only"}
     assert {path.name for path in copies[1].iterdir()} == {"sub", "x.tmp"}
     for disk, copy in zip(disks, copies, strict=True):
@@ -180,7 +180,7 @@ def test_the_checksum_engine_compares_all_directories_as_one_tree(disks: list[Pa
     assert _compare(source, target, PassMode.VERIFY)[1] == []
 
     for number in range(3):  # ctime must be older than the pass that notes it
-        progress, _ = _compare(source, target, PassMode.SYNC, memos, Reads.QUICK)
+        progress, _ = _compare(source, target, PassMode.COPY, memos, Reads.QUICK)
         if number:
             assert progress.bytes_hashed + progress.bytes_compared == 0, "the memo was not believed"
     (copies[0] / "sub/first").write_bytes(b"other")

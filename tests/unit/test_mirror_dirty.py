@@ -359,9 +359,9 @@ class SlowEvents:
         found, self._waiting = self._waiting, []
         return found
 
-    def announce_again(self) -> None:
+    def report_again(self) -> None:
         if not self.is_stuck:
-            self.report(EventKind.ANNOUNCING_AGAIN)
+            self.report(EventKind.REPORTING_AGAIN)
 
     def confirm(self, number: int) -> None:
         """Changes may begin."""
@@ -380,7 +380,7 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
         keeper.take()
 
     monkeypatch.undo()
-    path.report(EventKind.ANNOUNCING_AGAIN)
+    path.report(EventKind.REPORTING_AGAIN)
     path.is_stuck = False
     batch = keeper.take()
     keeper.close()

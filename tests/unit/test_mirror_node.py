@@ -34,7 +34,7 @@ from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
-from farmd.mirror.node.worker import Worker
+from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
 from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, SendToPeer
 from farmd.mirror.protocol.core import MirrorCore
@@ -190,9 +190,9 @@ def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once()
                 *(line.ask("sizes", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
             )
             await asyncio.sleep(0)  # All are sent before the child reads the first.
-            worker = Worker(theirs)
-            worker._orders = {"sizes": sizes}
-            working = asyncio.create_task(asyncio.to_thread(worker.run))
+            child = ChildLoop(theirs)
+            child._orders = {"sizes": sizes}
+            working = asyncio.create_task(asyncio.to_thread(child.run))
             try:
                 assert [answer["sizes"] for answer in await asked] == wanted
             finally:

@@ -3,7 +3,7 @@
 
 Events of the data path go in, lines for the journal (the log's file) come out. The invariant: **after any crash, the
 durable lines of the journal name everything that may differ between the two copies.** So the data path holds each
-change back until the event that announces it is durable (`cext/mirror/dirty.c`).
+change back until the event that reports it is durable (`cext/mirror/dirty.c`).
 
 - A change waits for its *coarse* event, which makes an extent *hot*, as in DRBD's activity log. After a crash nobody
   knows which part of a hot extent has changed, so all of it is compared. A hot directory stands for its names and the
@@ -195,7 +195,7 @@ class ActivityLog:
             self._suspect[extent] = extent.full_mask
 
     def checkpointed(self, number: int) -> None:
-        """A checkpoint ended: both disks have every change that the events up to `number` announced."""
+        """A checkpoint ended: both disks have every change that the events up to `number` reported."""
         if self._everything is not None and self._everything <= number:
             self._everything = None
             self._logs_unsynced = False
@@ -243,7 +243,7 @@ class ActivityLog:
     def cool(self) -> None:
         """Replace each hot mark by the blocks that are known to differ. An extent without such blocks leaves the log.
 
-        Call it at the event ANNOUNCING_AGAIN: no change is under way then, and the data path reports every extent anew
+        Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent anew
         afterwards. While the peer is attached this method does nothing. A change may then be only in the two page
         caches, so its mark must stay until `checkpointed`.
         """

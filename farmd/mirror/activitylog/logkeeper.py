@@ -65,7 +65,7 @@ class LogKeeper:
         self._lock = threading.Lock()
         """Guards the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()
-        """Actions that wait for a moment between two changes. Each ANNOUNCING_AGAIN event runs the oldest action."""
+        """Actions that wait for a moment between two changes. Each REPORTING_AGAIN event runs the oldest action."""
         self._wants_fewer_hot = threading.Event()
         self._over = threading.Event()
         self._checkpointing = threading.Lock()
@@ -203,7 +203,7 @@ class LogKeeper:
                 self._mark(event, {extent_of_name(handle, event.name): 1}, None)
             case EventKind.OVERFLOW:
                 log.mark_everything()
-            case EventKind.ANNOUNCING_AGAIN:
+            case EventKind.REPORTING_AGAIN:
                 self._between_changes.popleft()()
             case EventKind.ATTACHED:
                 log.attached()
@@ -263,7 +263,7 @@ class LogKeeper:
                 done.set()
 
         self._between_changes.append(run)
-        self.fs.announce_again()
+        self.fs.report_again()
         end = time.monotonic() + _WAIT_S
         while not done.wait(0.2) and self._threads[0].is_alive() and time.monotonic() < end:
             pass

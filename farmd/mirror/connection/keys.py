@@ -157,8 +157,8 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
         for secret in secrets
     ]
     # The file `origin` has a fingerprint of each secret from which the keys in `folder` were made.
-    origin, mark = folder / "origin", "\n".join(derive(secret, b"mark").hex() for secret in secrets)
-    if origin.exists() and origin.read_text() == mark:
+    origin, fingerprint = folder / "origin", "\n".join(derive(secret, b"mark").hex() for secret in secrets)
+    if origin.exists() and origin.read_text() == fingerprint:
         return
     new = folder.with_name(f"{folder.name}.new")
     shutil.rmtree(new, ignore_errors=True)
@@ -167,7 +167,7 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
             for owner in owners[1:]:
                 also = certificate(f"farmd mirror {farm}", None, owner, owner)
                 trusted.write(also.public_bytes(serialization.Encoding.PEM))
-    (new / origin.name).write_text(mark)
+    (new / origin.name).write_text(fingerprint)
     sync_tree(new)
     shutil.rmtree(folder, ignore_errors=True)
     new.rename(folder)

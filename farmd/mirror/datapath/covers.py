@@ -145,18 +145,26 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
-    """As `refuse_if_moved`, while the agent does not run. Then only the cover tells where the copy is."""
+    """While the agent does not run: raise Refused if the directory's path no longer leads to this node's copy.
+
+    `refuse_if_moved` finds the copy at `backing`, which is not mounted now. So this looks below the path's cover.
+    """
     path = Path(directory.path)
     if path.resolve() == path and directoryidentity.is_remembered(folder, path):
-        # The path leads to the copy. The cover may be hidden: the copy's own disk can be mounted late at boot.
-        return
+        return  # The path leads to the copy itself: its disk may have been mounted late at boot, over the cover.
     table = MountTable()
-    own, found = _covers_for(table, path), [layer.mount for layer in table.layers(path)]
-    if not own or _hides(found, is_image=directory.image_bytes > 0):
+    covers = _covers_for(table, path)
+    if not covers:
+        return  # No cover shows where the copy was.
+    at_path = [layer.mount for layer in table.layers(path)]  # the lowest mount first
+    if _hides(at_path, is_image=directory.image_bytes > 0):
+        return  # The usual case: the cover, or the mirror's own mount, is uppermost at the path.
+    if directory.own_mount and at_path and _is_cover(at_path[0]):
+        # The cover was made while the copy's disk was missing, so no copy lies below it. A disk is mounted over it now,
+        # and `directoryidentity` judges whether that is the right disk.
         return
-    if directory.own_mount and found and _is_cover(found[0]):
-        return  # The disk was missing when the cover was made, so no copy lies below. `directoryidentity` judges it.
-    if table.location(path) not in map(table.location_below, own):
+    covered = [table.location_below(each) for each in covers]
+    if table.location(path) not in covered:
         raise _moved(table, path)
 
 

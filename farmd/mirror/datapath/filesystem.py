@@ -60,7 +60,7 @@ class EventKind(StrEnum):
     CHECKPOINT = "checkpoint"
     WHOLE = "whole"
     NAME = "name"
-    ANNOUNCING_AGAIN = "announcing-again"
+    REPORTING_AGAIN = "reporting-again"
     ATTACHED = "attached"
     DISK_FAILED = "disk-failed"
     SLOW = "slow"
@@ -137,7 +137,7 @@ If one of the other files changes, the data path drops the peer, and the peer co
 class MirrorFileSystem:
     """The mounted directory of a primary. Call `unmount` and then `close` when it is no longer needed.
 
-    `checkpoint` and `announce_again` wait for changes under way. So the thread that calls `confirm` must not call them.
+    `checkpoint` and `report_again` wait for changes under way. So the thread that calls `confirm` must not call them.
     """
 
     def __init__(self, settings: MountSettings) -> None:
@@ -239,9 +239,9 @@ class MirrorFileSystem:
         """The events up to `number` are durable in the log: let the changes begin that waited for this."""
         self._lib.mirror_confirm(self._fs, number)
 
-    def announce_again(self) -> None:
-        """Make the data path forget which extents it has reported. It does so between two changes: ANNOUNCING_AGAIN."""
-        self._lib.mirror_announce_again(self._fs)
+    def report_again(self) -> None:
+        """Make the data path forget which extents it has reported. It does so between two changes: REPORTING_AGAIN."""
+        self._lib.mirror_report_again(self._fs)
 
     def fileno(self) -> int:
         """A descriptor that is readable when `events` has something."""

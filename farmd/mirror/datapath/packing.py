@@ -102,9 +102,9 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete all that is beside the image. Raises Refused if no mark says that the image has it."""
+    """Delete all that is beside the image. Raises Refused if no flag file says that the image has it."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
-    if others and not any((folder / mark).exists() for mark in (PACKING, UNPACKING)):
+    if others and not any((folder / flag).exists() for flag in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
         raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
     sync_folder(backing)  # The image's name is durable before any file goes.

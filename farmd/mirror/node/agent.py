@@ -164,7 +164,7 @@ class Agent:
         self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
-            # This copy's disk failed a write. The receiving process has left a mark that says so.
+            # This copy's disk failed a write. The receiving process has left a flag file that says so.
             commands += self.core.handle(boot_ns(), on.DiskFailed(_LATE_WRITE_ERROR))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
@@ -304,7 +304,7 @@ class Agent:
         self.post(on.DiskFailed(_LATE_WRITE_ERROR))
 
     def _post_if_unchanged(self) -> None:
-        """Tell the core if the last resync has not changed anything: then the copy is as whole as before."""
+        """Tell the core if the last resync has not changed anything: then the copy is still whole."""
         if (before := self.snapshot.untouched_record) is not None:
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 

@@ -160,7 +160,7 @@ class Comparisons:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
                 await primary.note_repair(begins=True)
-                again, found = await resync.run_pass(PassMode.SYNC, Reads.CONTENTS, only=names)
+                again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
                 if found:
                     await resync.attach_stream(primary, epoch, anew=True)
                 await primary.note_repair(begins=False)

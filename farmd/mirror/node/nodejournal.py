@@ -40,7 +40,7 @@ from the disk and made it equal.
 
 
 class NodeJournal:
-    """One node's journal and marks. What a method writes is durable on return. Every method may raise OSError."""
+    """One node's journal and flag files. What a method writes is durable on return. Every method may raise OSError."""
 
     def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = ()) -> None:
         """A journal that was made with other `excluded` patterns counts as damaged.
@@ -71,7 +71,7 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Begin an empty journal and remove the marks: both copies are equal."""
+        """Begin an empty journal and remove the flag files: both copies are equal."""
         clear(self.path, self.owner)
         self.logs_unsynced = False
         self.clear_must_compare_all()
@@ -88,8 +88,8 @@ class NodeJournal:
             raise
 
     def distrust(self) -> None:
-        """Mark the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
-        with suppress(FileExistsError):  # Whatever the receiver has put there is a mark, and is not opened.
+        """Flag the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
+        with suppress(FileExistsError):  # Whatever the receiver has put there counts as the flag, and is not opened.
             os.mknod(self._untrusted)
         for memo in self._untrusted.parent.glob("checksum*"):
             memo.unlink()

@@ -397,7 +397,7 @@ class PrimarySide:
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
                 self._ended(event)
             case "disk-failed":
-                with contextlib.suppress(OSError):  # the mark may be on the failed disk
+                with contextlib.suppress(OSError):  # the flag file may be on the failed disk
                     self._journal.distrust()
                 self._post(DiskFailed(event["text"]))
             case "slow":

@@ -222,7 +222,7 @@ class Resync:
             await primary.attach(sock, token, epoch)
 
     async def _sync(self, work: RunningWork, rate: int) -> tuple[dict[str, int], list[Difference]]:
-        counters, found = await self.run_pass(PassMode.SYNC, Reads.QUICK, rate=rate)
+        counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate)
         work.passes += 1
         work.pass_began = time.monotonic()
         work.bytes_moved += counters["bytes_differing"]

@@ -176,14 +176,14 @@ class SecondarySide:
     async def _sync(self) -> None:
         try:
             await asyncio.to_thread(self._journal.sync, self._root)
-        except OSError:  # Linux reports a failed write only once, so `sync` has marked the copy as untrusted.
+        except OSError:  # Linux reports a failed write only once, so `sync` has flagged the copy as untrusted.
             self.on_failed_disk()
 
     def _start_if_complete(self, token: int) -> None:
         if token not in self._announced or token not in self._unmatched:
             return
         message, (kind, sock) = self._announced.pop(token), self._unmatched.pop(token)
-        changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.SYNC
+        changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
         refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
         if kind.wire_name != message["kind"] or (changes and not self.receiving):
             refusal = "this node does not receive now"
@@ -235,7 +235,7 @@ class SecondarySide:
             return self._child
 
     async def _run_pass(self, sock: socket.socket, message: Message) -> None:
-        token, changes = message["token"], message["mode"] == PassMode.SYNC
+        token, changes = message["token"], message["mode"] == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum"}
@@ -269,7 +269,7 @@ class SecondarySide:
         answer = await self._answer_after(message["token"], sock, begin)
         if os.strerror(errno.EIO) in answer.get("error", ""):
             # The same resync would fail again, for ever. A comparison of everything writes bad blocks anew.
-            with suppress(OSError):  # the mark may be on the failed disk
+            with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:

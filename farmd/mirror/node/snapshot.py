@@ -90,7 +90,7 @@ class CopySnapshot:
             self._begin(self._remove)
 
     def record_written(self, record: MirrorRecord) -> None:
-        """The agent has written `record`. If the copy is up to date again, remove the snapshot."""
+        """The agent has written `record`. If the copy is whole again, remove the snapshot."""
         if not record.consistent:
             return
         self.begin_change()
@@ -343,7 +343,7 @@ def _is_in_place(path: Path) -> bool:
 
 def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:
     """Make `target` equal to `source` with the checksum engine. Excluded files stay. Raises FarmError."""
-    sender, receiver = (ChecksumRun(Options(root, mode=PassMode.SYNC, excluded=excluded)) for root in (source, target))
+    sender, receiver = (ChecksumRun(Options(root, mode=PassMode.COPY, excluded=excluded)) for root in (source, target))
     ours, theirs = socket.socketpair()
 
     def send() -> None:

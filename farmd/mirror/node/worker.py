@@ -3,7 +3,7 @@
 
 A child does one of two jobs: it mounts the directory (`mounting`), or it is confined and receives (`receiving`). So a
 child that can mount never applies a peer's changes. That child does read the peer's acknowledgements, and the peer's
-answers in a resync.
+answers in a resync. This module has nothing to do with the data path's *workers*, which are threads.
 
 FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
 `farmd.base.lineformat`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and
@@ -42,7 +42,7 @@ _MOST_FDS = 4
 """No order brings more descriptors."""
 
 
-class Worker:
+class ChildLoop:
     """Carries out the agent's orders one by one."""
 
     def __init__(self, control: socket.socket) -> None:
@@ -129,7 +129,7 @@ def main() -> None:
     library()  # Load it now. After an upgrade of the package, a later load would get another version.
     threading.excepthook = _end_at_once
     try:
-        Worker(socket.socket(fileno=arguments.control)).run()
+        ChildLoop(socket.socket(fileno=arguments.control)).run()
     except BaseException:
         _end_at_once(None)
     sys.stderr.flush()

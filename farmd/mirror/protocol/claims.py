@@ -62,21 +62,28 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
     state.claim_at_ns = FAR_NS
     if answer.granted:
         _granted(state, now_ns, answered)
-    elif state.phase is MirrorPhase.PRIMARY and answered.forced and state.gate is AckGate.ALONE:
-        claim_by_force(state, now_ns, ClaimReason.ALONE, answer.register)  # safe: the peer has no whole copy
-    elif state.phase is MirrorPhase.PRIMARY and answer.register.generation == state.record.generation:
-        # The register names this node's generation, so nobody took over. This node claimed it only because an older
-        # reading had said that the register was lost.
-        state.persist(claim=None)
-        if state.io_suspended:
-            claim_register(state, now_ns, ClaimReason.ALONE)
     elif state.phase is MirrorPhase.PRIMARY:
-        state.persist(claim=None)
-        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
+        _denied_to_primary(state, now_ns, answered, answer.register)
     elif state.phase is MirrorPhase.CLAIMING and state.accepts(Accept.STALE):
+        # The register names another generation, and the administrator accepts losing it.
         claim_by_force(state, now_ns, ClaimReason.START, answer.register)
     else:
         _denied(state, answer.register)
+
+
+def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
+    """The arbiter denied a primary's claim. The primary steps down, unless the peer cannot have taken over."""
+    if claim.forced and state.gate is AckGate.ALONE:
+        # The peer has no whole copy. Only the claim's epoch was too low, so claim again above the register's epoch.
+        claim_by_force(state, now_ns, ClaimReason.ALONE, register)
+        return
+    state.persist(claim=None)
+    if register.generation != state.record.generation:
+        step_down(state, f"the arbiter says that {state.peer_name} has taken over")
+    elif state.io_suspended:
+        # The register still names this node's generation: the denied claim rested on an old reading, which said that
+        # the register was lost. Meanwhile this node has lost its peer, so it now claims to go on alone.
+        claim_register(state, now_ns, ClaimReason.ALONE)
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
@@ -222,7 +229,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
     """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no whole copy.
 
-    The arbiter denies even this claim if the register's epoch is not lower. `on_answer` then calls this again with the
+    The arbiter denies even this claim if the register's epoch is not lower. The node then calls this again with the
     `register` of that denial, and the new claim has a higher epoch.
     """
     mine = state.record.generation

@@ -13,9 +13,9 @@ class HandshakeResult(StrEnum):
     """What this node must do after it has compared its `Hello` with the peer's."""
 
     SOURCE = "source"
-    """This node is primary, and may bring the peer's copy up to date."""
+    """This node is primary, and may resync the peer's copy."""
     TARGET = "target"
-    """The peer is primary, and will bring this node's copy up to date."""
+    """The peer is primary, and will resync this node's copy."""
     WAIT = "wait"
     """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
@@ -41,7 +41,7 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
-    """How this node's copy relates to the peer's. A copy that is not up to date is behind: it has nothing to lose."""
+    """How this node's copy relates to the peer's. A copy that is not whole is behind: it has nothing to lose."""
     if not theirs.consistent and mine.consistent:
         return Relation.AHEAD
     if not mine.consistent and theirs.consistent:

@@ -126,7 +126,7 @@ def on_flushed(state: MirrorState) -> None:
     if state.phase is not MirrorPhase.RESIGNING or state.resign_order is None:
         return
     if state.peer_sync is PeerSync.SYNCED:
-        # The peer has become up to date meanwhile: make both copies durable first.
+        # The peer has got in sync meanwhile: make both copies durable first.
         _make_durable(state)
     else:
         _resigned(state, None)

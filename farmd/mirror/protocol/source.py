@@ -87,7 +87,7 @@ def on_sent(state: MirrorState, now_ns: int) -> None:
 def finish_resync(state: MirrorState, now_ns: int) -> None:
     """Stop acknowledging without the peer, then say `Done`. A forced claim of `begin_resync` must be granted first.
 
-    Otherwise: 1. the register still names the generation that was given up; 2. the peer counts as up to date, but the
+    Otherwise: 1. the register still names the generation that was given up; 2. the peer counts as in sync, but the
     arbiter denies its promotion.
     """
     claim = state.record.claim

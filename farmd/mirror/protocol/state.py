@@ -92,7 +92,7 @@ ROLE_TRANSITIONS: Transitions = {
 
 
 class PeerSync(StrEnum):
-    """How far the primary has got in bringing its peer's copy up to date."""
+    """How far the primary has got with the resync of its peer's copy."""
 
     NONE = "none"
     """No resync has begun: the peer is away, or waits."""

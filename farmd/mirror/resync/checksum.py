@@ -3,10 +3,10 @@
 
 Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
 
-A *sync* here is a run that makes the target equal (`PassMode.SYNC`), not an fsync. During a sync the target is a
-mixture of old and new files. The caller must record the target as not up to date before the sync, and as up to date
-only after it. Nothing else may write to the target meanwhile. The source may be in use: a file that changes while it is
-read is read again, and reported if it changes each time.
+A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
+The caller must record the target as not whole before that pass, and as whole only after it. Nothing else may write to
+the target meanwhile. The source may be in use: a file that changes while it is read is read again, and reported if it
+changes each time.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from farmd.base.errors import BadRequest, FarmError, PeerError
 
 
 class PassMode(IntEnum):
-    """SYNC makes the target equal. VERIFY names what differs. DIFF counts what a sync would send. As in `api.h`."""
+    """COPY makes the target equal. VERIFY names what differs. DIFF counts what COPY would send. As in `api.h`."""
 
-    SYNC = 0
+    COPY = 0
     VERIFY = 1
     DIFF = 2
 
@@ -74,7 +74,7 @@ class Options:
 
     root: Path
     memo: Path | None = None
-    mode: PassMode = PassMode.SYNC
+    mode: PassMode = PassMode.COPY
     reads: Reads = Reads.CONTENTS
     only: tuple[bytes, ...] | None = None
     threads: int = 2
@@ -179,7 +179,7 @@ class ChecksumRun:
         self._progress.rate_bytes_s, self._progress.read_bytes_s = rate_bytes_s, read_bytes_s
 
     def findings(self) -> Iterator[Difference]:
-        """The differences found so far, in no order, also those that a sync has removed."""
+        """The differences found so far, in no order, also those that a copying pass has removed."""
         fd = self._report.fileno()
         offset = 0
         while len(head := os.pread(fd, _HEAD.size, offset)) == _HEAD.size:

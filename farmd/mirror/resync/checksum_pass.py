@@ -30,11 +30,11 @@ class ChecksumPass(ChecksumRun):
     def __init__(self, options: Options) -> None:
         """With VERIFY or `only`, contents are always read from the disk, past the page cache."""
         only, from_disk = options.only is not None, options.from_disk
-        changes = options.mode is PassMode.SYNC and not only
+        changes = options.mode is PassMode.COPY and not only
         super().__init__(
             replace(
                 options,
-                # Only a sync of the whole tree may use and replace the memo.
+                # Only a copying pass over the whole tree may use and replace the memo.
                 memo=options.memo if changes else None,
                 # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
                 # disk.
