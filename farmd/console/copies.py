@@ -53,13 +53,13 @@ class CopyPair:
     def newest_away(self) -> str:
         """The silent server that alone has the newest data; empty if there is none."""
         roles = {copy["role"] for copy in self.told.values()}
-        is_old = not any(copy.get("uptodate", True) for copy in self.told.values())
+        is_old = not any(copy.get("consistent", True) for copy in self.told.values())
         return self.silent if is_old and not roles & {"primary", "secondary"} else ""
 
     @property
     def holder(self) -> str:
         """A server that has all data."""
-        whole = (node for node, copy in self.told.items() if copy["in_sync"] or copy.get("uptodate", False))
+        whole = (node for node, copy in self.told.items() if copy["in_sync"] or copy.get("consistent", False))
         return self.primary or next(whole, next(iter(self.told)))
 
     @property

@@ -50,7 +50,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
     if role is CopyRole.IDLE and status["generation"] == BLANK:
         order = f"Run {promote_order(status['name'], 'first')} on the server that has the right files"
         obstacle = Obstacle("it has no content until you say which server has the right files", order)
-    elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["uptodate"]):
+    elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         obstacle = Obstacle(why, _way_out(status))
     peer, history = status["peer"], status["history"]
     return CopySeen(

@@ -60,7 +60,7 @@ def test_a_copy_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> N
         with sick(nodes.two):
             writer = threading.Thread(target=write, args=(nodes.one.data / "table", TABLE))
             writer.start()
-            nodes.two.wait("distrusted", lambda status: not status["uptodate"])
+            nodes.two.wait("distrusted", lambda status: not status["consistent"])
             writer.join(60)
             assert not writer.is_alive(), "the primary does not go on alone"
             end = time.monotonic() + 4
@@ -122,7 +122,7 @@ def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> Non
         (one.data / "table").write_bytes(TABLE)
         with sick(two):
             one.kill()
-            two.wait("distrusted", lambda status: not status["uptodate"])
+            two.wait("distrusted", lambda status: not status["consistent"])
         assert "its disk failed a write" in two.refused("promote")
 
 
@@ -152,7 +152,7 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
             write(one.data / "table", TABLE)
         two.ctl("start")
         one.wait("careful", lambda status: status["peer"]["connected"] and "disk of this copy failed" in status["why"])
-        assert two.status()["uptodate"]
+        assert two.status()["consistent"]
         (one.data / "table").unlink()
         one.ctl("resync", "--no-wait")
         two.wait_in_sync()

@@ -185,7 +185,7 @@ def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
                     one.kill()
             if victim == "source":
                 one.lose_power()
-                assert two.refused("promote") or two.status()["uptodate"]
+                assert two.refused("promote") or two.status()["consistent"]
                 one.power_on()
                 one.ctl("start")
                 nodes.mend()
@@ -432,7 +432,7 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         assert {event["type"] for event in one.status()["events"] if slow in event["text"]} == {"mirror.peer-slow"}
         writer.join(60)
         one.wait("careful", lambda status: status["peer"]["connected"] and "disk of node 2 is full" in status["why"])
-        assert two.status()["uptodate"]
+        assert two.status()["consistent"]
         assert "mirror.disk-full" in {event["type"] for event in two.status()["events"]}
         assert (two.data / "before").read_text() == "on both"
 

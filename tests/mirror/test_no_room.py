@@ -47,7 +47,7 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
         for number in range(400):
             write(one.data / str(number), b"x")
         one.wait("careful", lambda status: "disk of node 2 is full" in status["why"], 30)
-        assert two.status()["uptodate"]
+        assert two.status()["consistent"]
 
 
 def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:

@@ -197,7 +197,7 @@ def test_a_half_synced_copy_is_refused() -> None:
         two.kill()
         one.kill()
         two.ctl("start")
-        assert "half-synced" in two.refused("promote") or two.status()["uptodate"]
+        assert "half-synced" in two.refused("promote") or two.status()["consistent"]
         one.ctl("start")
         one.ctl("promote")
         one.wait_in_sync()

@@ -227,7 +227,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
         assert "the first is table" in error
         assert "Do not remove them" in error
         assert "promote node 2 with --accept" in error
-        two.wait("whole again", lambda status: status["uptodate"], 20)
+        two.wait("whole again", lambda status: status["consistent"], 20)
         one.ctl("stop")
         two.wait("alone", lambda status: not status["peer"]["connected"])
         two.ctl("promote", "--accept", "stale")
@@ -269,7 +269,7 @@ def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
     with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
         begin(nodes)
         fill(nodes.two.home)
-        assert nodes.two.wait("full", lambda status: status["full"], 10)["uptodate"]
+        assert nodes.two.wait("full", lambda status: status["full"], 10)["consistent"]
         (nodes.two.home / "ballast").unlink()
         nodes.two.wait("with room", lambda status: not status["full"])
         equal(nodes)

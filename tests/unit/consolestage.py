@@ -145,7 +145,7 @@ class Cluster:
         )
         number = 1 + (node == _PAIRS[name][1])
         link = {"address": f"192.0.2.{peer}:4810", "connected": not why}
-        more = {"node": number, "uptodate": role != "waiting", "peer": link}
+        more = {"node": number, "consistent": role != "waiting", "peer": link}
         others = [one for one in self.said[node].get("mirrors", []) if one["name"] != name]
         self.said[node]["mirrors"] = [*others, MirrorData(**told | more)]  # type: ignore[typeddict-item]
 

@@ -57,7 +57,7 @@ STATUS: dict[str, Any] = {
     "node": 1,
     "in_sync": False,
     "generation": "3-abc",
-    "uptodate": True,
+    "consistent": True,
     "half_synced": False,
     "split": False,
     "peer": {"connected": True, "primary": False},
@@ -75,7 +75,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
 @pytest.mark.parametrize(
     ("changes", "way_out"),
     [
-        ({"uptodate": False}, ""),
+        ({"consistent": False}, ""),
         (
             {"half_synced": True},
             "Only if that server is lost for good, run `farmctl module prim db --accept inconsistent`",
@@ -83,7 +83,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"half_synced": True, "has_whole_state": True}, "run `farmctl module prim db --accept stale`"),
         ({"half_synced": True, "why": "kept: promote --accept stale"}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
-        ({"generation": "0", "uptodate": False}, "Run `farmctl module prim db --accept first`"),
+        ({"generation": "0", "consistent": False}, "Run `farmctl module prim db --accept first`"),
         ({"role": "starting"}, ""),
     ],
 )
@@ -151,7 +151,7 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
 
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
     mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock()
-    new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": []}
+    new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": []}
     mirrors.status.return_value = new | {"peer": {"connected": True, "primary": False, "generation": "0"}}
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={}))))
@@ -301,7 +301,7 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
 
 def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
     mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
-    new = STATUS | {"generation": "0", "uptodate": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
+    new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
     mirrors.status.return_value = new
     engine.report.side_effect = PeerError("the engine", "away", "")
     module = module_with(mirrors, keeper, engine, nodes)

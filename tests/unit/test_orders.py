@@ -347,5 +347,5 @@ def test_an_order_that_no_view_shows_is_said_to_wait_only_while_the_engine_asks(
     if is_asking:
         assert asyncio.run(order) is None
     else:
-        with pytest.raises(Refused, match="another order has replaced it"):
+        with pytest.raises(Refused, match="it did not take effect"):
             asyncio.run(order)
