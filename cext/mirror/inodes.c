@@ -42,11 +42,14 @@ uint64_t inode_ino(int part, uint64_t ino)
 	return part > 1 ? ino ^ (uint64_t)(part - 1) << 56 : ino;
 }
 
-static struct inode *find(struct mirror *fs, uint64_t ino, const struct mirror_handle *handle)
+// A file that has an excluded and a replicated name is two inodes. Else the name that was used first would decide for
+// both, and the peer might never get what is written under the replicated name.
+static struct inode *find(struct mirror *fs, uint64_t ino, const struct mirror_handle *handle, bool excluded)
 {
 	struct inode *inode = fs->table[slot_of(ino)];
 
-	while (inode && (inode->ino != ino || memcmp(&inode->handle, handle, sizeof(*handle))))
+	while (inode &&
+	       (inode->ino != ino || inode->excluded != excluded || memcmp(&inode->handle, handle, sizeof(*handle))))
 		inode = inode->next;
 	return inode;
 }
@@ -76,7 +79,7 @@ static struct inode *find_or_make(struct mirror *fs, const struct mirror_handle 
 	struct inode *inode;
 
 	HOLD_LOCK(&fs->inodes_lock);
-	inode = find(fs, st->st_ino, handle);
+	inode = find(fs, st->st_ino, handle, excluded);
 	*fresh = !inode;
 	if (*fresh)
 		inode = make(fs, handle, st);

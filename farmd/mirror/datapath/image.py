@@ -30,7 +30,7 @@ OPTIONS = "errors=remount-ro"
 _NOATIME, _DETACH = 1024, 2
 _LOOP_CTL_GET_FREE, _LOOP_CONFIGURE, _LOOP_GET_STATUS64, _STATUS_BYTES = 0x4C82, 0x4C0A, 0x4C05, 232
 _AUTOCLEAR, _DIRECT_IO = 4, 16
-_FS_IOC_SHUTDOWN, _NO_LOG_FLUSH = 0x8004587D, 2
+_FS_IOC_SHUTDOWN, _WRITE_ALL_FIRST, _NO_LOG_FLUSH = 0x8004587D, 0, 2
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
 _READ_ONLY = {"ro", "emergency_ro"}
@@ -71,17 +71,33 @@ class Image:
     def unmount(self) -> None:
         """Write everything and unmount the ext4. Raises KernelError while programs use it."""
         while self.is_mounted():
-            # If a program stays in the directory, `drop` follows. What others wrote must be on the disk by then.
+            # If a program stays in the directory, `close` follows. Write now, so that little is left for it.
             with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
                 libc.call("syncfs", fd)
             _umount(self._directory, 0)
 
+    def close(self) -> None:
+        """Write everything, and then `drop`.
+
+        The ext4 may live on in another mount, such as a container's. Programs there must get errors, too, and what
+        they have written must reach the peer. So this mounts the ext4 again, to reach it.
+        """
+        with contextlib.suppress(KernelError):
+            if self.device():
+                self.mount()
+        if self.is_mounted():
+            self._shut_down(_WRITE_ALL_FIRST)
+        self.drop()
+
     def drop(self) -> None:
         """Take the ext4 away at once. Open files answer errors from now on, and nothing more is written."""
         while self.is_mounted():
-            with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
-                fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
+            self._shut_down(_NO_LOG_FLUSH)
             _umount(self._directory, _DETACH)
+
+    def _shut_down(self, how: int) -> None:
+        with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
+            fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", how))
 
     def is_mounted(self) -> bool:
         """Whether this image is mounted at the directory, even if the mirror's file system below it is dead."""

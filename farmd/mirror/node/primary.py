@@ -169,7 +169,7 @@ class PrimarySide:
             late = time.monotonic() > end
             try:
                 if self._image is not None:
-                    await asyncio.to_thread(self._image.drop if late else self._image.unmount)
+                    await asyncio.to_thread(self._image.close if late else self._image.unmount)
                 await self._child.do("unmount", keep=True, force=late)
                 self._mounted = False
             except KernelError as error:
