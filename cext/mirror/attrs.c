@@ -92,7 +92,12 @@ static struct timespec wanted_time(const struct fuse_setattr_in *in, uint32_t se
 {
 	if (in->valid & now)
 		return (struct timespec){0, UTIME_NOW};
-	return in->valid & set ? (struct timespec){(time_t)s, ns} : (struct timespec){0, UTIME_OMIT};
+	if (!(in->valid & set))
+		return (struct timespec){0, UTIME_OMIT};
+	// Btrfs would keep a time that no frame can carry. So take the nearest one that fits, as XFS does.
+	if ((time_t)s < FIRST_S || (time_t)s > LAST_S)
+		return (struct timespec){(time_t)s < FIRST_S ? FIRST_S : LAST_S, 0};
+	return (struct timespec){(time_t)s, ns};
 }
 
 static int set_times(struct setting *setting)

@@ -85,6 +85,7 @@ enum ack_kind {
 
 // Times are nanoseconds since 1901-12-13, the earliest time that file systems know. 64 bits reach to the year 2486.
 #define FIRST_S (-(1ll << 31))
+#define LAST_S	(FIRST_S + (int64_t)(UINT64_MAX / 1000000000) - 1)
 
 static inline uint64_t wire_time(const struct timespec *time)
 {

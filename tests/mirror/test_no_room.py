@@ -66,6 +66,17 @@ def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
         equal(nodes, one)
 
 
+def test_times_for_which_the_stream_has_no_room_are_equal_on_both_nodes() -> None:
+    """Btrfs holds any time. Windows programs set the year 1601."""
+    with TwoNodes("nti", disks=DISKS, disk=Btrfs) as nodes:
+        begin(nodes)
+        for second in (-11_644_473_600, 2**40):
+            write(nodes.one.data / str(second), b"x")
+            os.utime(nodes.one.data / str(second), (second, second))
+        write(nodes.one.data / "last", b"x")
+        equal(nodes, nodes.one)
+
+
 def test_a_node_follows_although_its_own_folder_is_full() -> None:
     """Its copy is on another disk, which has room."""
     nodes = TwoNodes("nfo")
