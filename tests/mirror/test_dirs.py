@@ -362,6 +362,20 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         assert (two.state / "m" / BACKING / "log/own").exists()
 
 
+def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
+    with TwoNodes("mdi", "--image", "32M", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        two.ctl("stop")
+        two.uncover()
+        file = two.state / "m/mirror.toml"
+        exchanged = {'name = "wal"': 'name = "data"', 'name = "data"': 'name = "wal"'}
+        file.write_text("\n".join(exchanged.get(line, line) for line in file.read_text().splitlines()))
+        two.ctl("start")
+        one.ctl("promote", "--accept", "first")
+        status = one.wait("refused", lambda status: "not created alike" in status["trouble"])
+        assert "this node has an image in wal, its first directory, the peer has an image in data" in status["trouble"]
+
+
 def test_a_start_without_one_of_the_directories_is_refused() -> None:
     with TwoNodes("mdm", second="tmpfs") as nodes:
         one = nodes.one

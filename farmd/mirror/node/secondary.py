@@ -367,6 +367,8 @@ def _setting(shape: Message, name: str) -> str:
             return f"the directories {listed}" if value else "a single directory"
         case "exclude":
             return f"the exclusions {listed}" if value else "no exclusions"
+        case "image" if isinstance(value, str):
+            return f"an image in {value}, its first directory"
         case "image":
             return "an image" if value else "no image"
     return f"{name} = {value}"
