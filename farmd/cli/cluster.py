@@ -159,13 +159,15 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
         cause = f"cluster {farm}, which this server is in, serves other ports there"
         step = f"Change them in {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
         raise Refused(f"{address}:{port}", cause, step)
+    status = None
     with suppress(FarmError):  # It does not run.
-        if session.client().status().data["farm"] == farm:
-            anew = (
-                f"If the cluster has removed it, run `farmctl leave` and move {founding.FOLDER / FARM_TOML} away first"
-            )
-            session.done(f"{name} is in cluster {farm} already: nothing to do. {anew}.", node=name)
-            return True
+        status = session.client().status().data
+    if status is not None and status["farm"] == farm:
+        for problem in status["problems"]:
+            if problem.get("explains_all"):  # The cluster has removed this server.
+                raise Refused(name, problem["text"], problem["next_step"])
+        session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
+        return True
     _start(session, name)
     session.done(f"{name} was a member of cluster {farm} already, and had not started. Now it has.", node=name)
     return True

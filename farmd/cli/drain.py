@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, NotFound, PeerError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import duration, envelope, note, say, say_json
@@ -17,7 +17,8 @@ from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
 
 if TYPE_CHECKING:
-    from farmd.client import Client
+    from farmd.client import Answer, Client
+    from farmd.model.answers import Operation
 
 _POLL_S = 0.5
 _MOVE_S = 120.0
@@ -74,7 +75,13 @@ def drain(
     """
     client = session.client()
     had = set() if force or no_wait else _served(client, by=node)
-    answer = client.drain(node, force=force, reason=reason)
+    try:
+        answer = client.drain(node, force=force, reason=reason)
+    except Refused as refusal:
+        try:  # Only the node itself knows which of its modules can move.
+            answer = replace(session, node=node).client().drain(node, force=force, reason=reason)
+        except FarmError:
+            raise refusal from None
     session.show(answer, answer.data["text"], stream=not no_wait)
     if no_wait:
         return
@@ -93,15 +100,28 @@ def ready(
         bool, typer.Option("--alone", help="Serve without a majority; the lost servers must be off")
     ] = False,
 ) -> None:
-    """End the drain of NODE: it gets new clients again.
+    """End the drain of NODE, or bring it back after `leave`: it gets new clients again.
 
     With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
     NODE was away.
     """
-    answer = session.client().ready(node, alone=alone)
+    client = session.client()
+    members = [] if alone else client.status().data["members"]
+    answer = client.ready(node, alone=alone)
+    if any(member["name"] == node and member["state"] == MemberState.LEFT for member in members):
+        answer = _bring_back(session, node)
     session.show(answer, answer.data["text"])
+
+
+def _bring_back(session: Session, node: str) -> Answer[Operation]:
+    """Let a node that has left join again. Raises PeerError if its farmd does not take the order."""
+    try:
+        return replace(session, node=node).client().ready(node)
+    except FarmError as error:
+        cause = f"it is not drained any more, but it has left the farm, and cannot be called back: {error.cause}"
+        raise PeerError(f"node {node}", cause, f"Switch {node} on, or run `systemctl restart farmd` there") from error
 
 
 @verb(any_node=True)
@@ -118,7 +138,7 @@ def leave(
 ) -> None:
     """Take this node out of the farm.
 
-    The node gives its clients to the other nodes, and then stops. The node comes back when farmd starts again, also
+    The node gives its clients to the other nodes, and then stops. The node comes back with `farmctl ready NODE`, or
     after a reboot. `farmctl drain` keeps new clients away also after a reboot. To take the node out for good, run
     `farmctl remove` on another node.
 
@@ -136,6 +156,7 @@ def leave(
     try:
         if not no_wait:
             _follow_leave(session, client, seen, within + _LEAVE_MORE_S)
+            note(f"{answer.node} has left the farm. `farmctl ready {answer.node}` or a reboot brings it back")
     except KeyboardInterrupt:
         note("farmctl: the node still leaves. To keep it in the farm, run `farmctl ready`")
         raise
@@ -164,7 +185,7 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
             continue
         if me is None:
             return  # It goes on for its mirrors alone.
-        if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last:
+        if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last and not has_begun:
             _show(session, current)
         last = current
     cause = "farmd does not say that the node has left, so the node may still serve connections"

@@ -81,12 +81,21 @@ def replace(session: Session, node: NodeArgument, force: ForceOption = False, al
     """
     member, others = _members(session, node)
     if member["state"] not in SILENT:
-        step = f"Run `farmctl leave` on {node} first, or add a server with `farmctl invite`"
+        step = f"Switch {node} off first, or add a server with `farmctl invite`"
         raise Refused(f"node {node}", f"it is {member['state']}, not lost", step)
+    if _answers(session, node):
+        step = f"Switch {node} off, or run `systemctl disable --now farmd` there"
+        raise Refused(f"node {node}", "its farmd still answers, so it would get the new keys", step)
     _check_away(others, force)
     _rekey(session, others, alone=alone)
     answer = session.client().invite(node, alone=alone)
     session.show(answer, invitation(answer.data))
+
+
+def _answers(session: Session, node: str) -> bool:
+    with suppress(FarmError):
+        return bool(changed(session, node=node).client().status())
+    return False
 
 
 @verb()

@@ -231,6 +231,8 @@ def _headline(answer: Answer[FarmStatus], style: Style) -> str:
     status = answer.data
     reasons = unhealthy(status)
     verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
+    if status["phase"] == "left":
+        return f"{style(answer.node, 'bold')}, out of the farm: {verdict}"
     if not status["farm"]:
         step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
         return f"{style(answer.node, 'bold')}, in no farm: {verdict}\n   -> {step}"

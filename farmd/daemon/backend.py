@@ -196,9 +196,10 @@ class DaemonBackend(ServerBackend):
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
         self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
-        clients = "no new clients" if await self.departure.has_drained() else "new clients for now"
-        doing = f"takes {clients}, and leaves" if within_s else "leaves"
-        return Operation(accepted=True, text=f"{self.name} {doing} {when}")
+        is_drained = await self.departure.has_drained()
+        doing = "takes no new clients, and leaves" if within_s and is_drained else "leaves"
+        still = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""
+        return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id

@@ -88,10 +88,10 @@ class Departure:
         self._task = asyncio.create_task(self._drain_and_leave(), name="departure")
         self._task.add_done_callback(lambda _: looked.set())
 
-    async def has_drained(self) -> bool:
-        """Wait for the first attempt to bring the departure into a view. Returns whether that has drained this node."""
+    async def has_drained(self) -> bool | None:
+        """Wait until a view names the departure, and say whether it has drained this node. None: no view does yet."""
         await self._has_looked.wait()
-        return self._is_drained
+        return self._is_drained if self._is_agreed else None
 
     def resume(self) -> None:
         """Resume a departure that a restart of farmd has just interrupted."""

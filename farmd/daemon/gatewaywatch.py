@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.lockout import Lockout
@@ -34,5 +35,7 @@ class GatewayWatch(Part):
         while True:
             with suppress(FarmError, OSError):
                 may_be_alone = await self._lockout.may_be_alone()
-                await self._engine.ask("gateway", reachable=may_be_alone and await reachable(*self._question))
+                asked_ns = boot_ns()
+                answers = may_be_alone and await reachable(*self._question)
+                await self._engine.ask("gateway", reachable=answers, asked_ns=asked_ns)
             await asyncio.sleep(_EVERY_S)

@@ -69,6 +69,8 @@ class HealthChecks:
         try:
             async with asyncio.timeout(_ENGINE_PATIENCE_S):
                 report, served = await self._report.get(), await self._listeners.get()
+                if report.at_ns < report.deadline_ns <= self._clock_ns():  # farmd has stalled since the report.
+                    report = await self._patient_report()
         except TimeoutError:
             return Health(False, f"the membership engine on {self.node} does not answer")
         except FarmError as error:

@@ -135,8 +135,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ServerCertificate(config, daemon.tell))
     daemon.add(Errands(config, daemon.launcher))
     daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
-    waits = False
-    if not arguments.has_left_the_farm:
+    waits, daemon.has_left = False, arguments.has_left_the_farm
+    if daemon.has_left and arguments.as_ordered:
+        folder.note_used(config)  # Otherwise the next start would take the new files for an edit that nobody applied.
+    if not daemon.has_left:
         configs = LocalConfigs.make(newest)
         waits = configs.waits
         config = configs.current.config
@@ -245,7 +247,7 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     if ending is Ending.LEFT and (is_kept_running or any(part.is_needed for part in daemon.parts)):
         words.append(_LEFT)
     elif ending is Ending.RELOAD:
-        words.append(_ORDERED)
+        words += [_ORDERED, _LEFT] if daemon.has_left else [_ORDERED]
     else:
         return
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")

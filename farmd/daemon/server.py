@@ -63,6 +63,8 @@ class Daemon:
         self._ending = Ending.STOPPED
         self.is_stopped = False
         """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
+        self.has_left = False
+        """This node has left its farm. It stays out, also through new revisions, until a person brings it back."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -83,8 +85,9 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> None:
-        """`reload` for files that were edited on this server: it checks more."""
+        """`reload` for files that were edited on this server: it checks more. A node that has left joins again."""
         self.reload(None if self.farm is None else await self.farm.peers())
+        self.has_left = False
 
     def reload(self, there: Mapping[NodeId, int] | None = None) -> None:
         """Read the configuration again. `there`: see `LocalFarm.check`.

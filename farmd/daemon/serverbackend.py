@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import Refused
-from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation
+from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, ProblemData
 from farmd.model.explanation import Explanation
 from farmd.model.question import Question
 
@@ -65,6 +65,10 @@ class ServerBackend:
             rules=[],
             problems=[],
         )
+        if self._daemon.has_left:
+            left = self.outside()
+            nothing["phase"] = "left"
+            nothing["problems"] = [ProblemData(severity="warning", text=left.cause, next_step=left.next_step)]
         return await self._with_parts(nothing)
 
     async def _with_parts(self, status: FarmStatus) -> FarmStatus:
@@ -85,8 +89,11 @@ class ServerBackend:
         raise self.outside()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """Refused."""
-        raise self.outside()
+        """Join the farm again that this node has left. Otherwise refused."""
+        if alone or member != self.name or not self._daemon.has_left:
+            raise self.outside()
+        await self._daemon.reload_edit()
+        return Operation(accepted=True, text=f"{member} joins the farm again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Refused."""
@@ -102,5 +109,7 @@ class ServerBackend:
 
     def outside(self) -> Refused:
         """Why this server cannot do what a member of a cluster can."""
+        if self._daemon.has_left:
+            return Refused(self.name, "this server has left the farm", f"`farmctl ready {self.name}` brings it back")
         step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"
         return Refused(self.name, "this server is in no cluster", f"{step}. `farmctl init` begins a new cluster")

@@ -130,19 +130,19 @@ def _member(
         state=MemberState.UNSEEN if peer is None else peer.state,
         since=None if since_ns is None else utc_of_boot_ns(since_ns),
         last_heard_seconds=None if heard_ns is None else round(max(0, now_ns - heard_ns) / 1e9, 3),
-        groups=list(_shares(config, report, member)),
+        groups=list(_shares(config, report, member, is_out=peer is not None and peer.state is MemberState.JOINING)),
         connections=None if heard is None else heard.connections,
         held_connections=None if heard is None else heard.held_connections,
     )
 
 
-def _shares(config: FarmConfig, report: EngineReport, member: Member) -> Iterator[GroupShare]:
+def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out: bool) -> Iterator[GroupShare]:
     if member.role is not Role.NODE:
         return
     view = report.view
     for group in config.groups:
         configured = config.weights[group.index].get(member.id, 0)
-        buckets = 0 if view is None else view.owners[group.index].count(member.id)
+        buckets = 0 if view is None or is_out else view.owners[group.index].count(member.id)
         share = GroupShare(
             group=group.name,
             weight=configured if view is None else view.weights[group.index][member.id],
@@ -184,6 +184,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
     newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
+        if not older and report.deadline_ns <= report.at_ns:
+            return  # All have the new files. They are in force, but this node has an old view.
         yield ProblemData(
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
@@ -214,10 +216,12 @@ def _problems(
             order="third-vote",
         )
     if not report.exclusive and config.profile is Profile.AVAILABLE:
+        is_back = any(member["state"] == MemberState.JOINING for member in members)
+        mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"
         yield ProblemData(
             severity="warning",
             text=f"{config.me.name} serves alone; if only the link broke, so does the other server (exclusive=false)",
-            next_step="Bring the peer or the link to it back, or add a witness and use profile exclusive",
+            next_step="Wait: the other server is back, and is let in soon" if is_back else mend,
         )
     waiting = () if report.view is None else report.view.departures.waiting & report.view.members
     departing = {node.name for node in config.nodes if node.id in waiting}
@@ -252,11 +256,11 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     leased = {peer.id for peer in report.peers if peer.leased}
     serving = [member.name for member in config.members if member.id in leased]
     is_in = report.view is not None and report.started and config.me.id in report.view.members
-    if serving and not is_in:
+    away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
+    if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
         step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
         return step, ""
-    away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     me = config.me.name
     roll = roll_in_force(config, report)
     heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
@@ -289,7 +293,7 @@ def _member_problems(
         yield ProblemData(
             severity="warning",
             text=f"{member['name']} has left the farm: somebody ordered that, or the server shuts down",
-            next_step=f"It comes back when farmd starts there{do_without}",
+            next_step=f"It comes back when it boots, or with `farmctl ready {member['name']}`{do_without}",
         )
     if member["state"] == MemberState.UNHEARD:
         yield ProblemData(

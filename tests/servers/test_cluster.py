@@ -169,6 +169,23 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
     assert "leave.requested" in {event["type"] for event in Farm(lab).events("node2")}
 
 
+def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
+    ctl(lab, "node3", "leave")
+    assert "farmctl ready node3" in ctl(lab, "node1", "status")
+    Farm(lab).wait("node3 says so", lambda: "has left" in lab.server("node3").run(["farmctl", "status"]).stdout)
+    assert "would get the new keys" in lab.server("node1").run(["farmctl", "replace", "node3"]).stderr
+
+    lab.server("node1").run(["sed", "-i", "1i # A change.", "/etc/farmd/farm.toml"])
+    ctl(lab, "node1", "apply")
+    Farm(lab).wait(
+        "node3 has it", lambda: "A change" in lab.server("node3").run(["cat", "/etc/farmd/farm.toml"]).stdout
+    )
+    time.sleep(5)
+    assert Farm(lab).status("node3")["phase"] == "left"
+    ctl(lab, "node1", "ready", "node3")
+    Farm(lab).wait_serving(NODES, seconds=60)
+
+
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     lab.power("node3", Power.CUT)
     Farm(lab).wait_serving(NODES[:2], seconds=60)

@@ -11,7 +11,7 @@ from farmd.cluster.protocol.commands import EventType
 from farmd.cluster.protocol.requests import Drain, SetWeight
 from farmd.config.farmconfig import Profile
 from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from tests.sim.calm import formed, give_up_the_others, status, told, wait
 from tests.sim.world import MS, SECOND, Farm, World
@@ -130,6 +130,32 @@ def test_the_survivor_keeps_serving_when_its_peer_comes_back(cut_off: int) -> No
         planes = status(world, survivor).planes[0]
         assert planes.claims == ALL_BUCKETS, "the survivor never closes what it had"
     assert EventType.MEMBER_FAILED not in told(world, cut_off)
+
+
+@pytest.mark.parametrize("cut_off", [N0, N1])
+def test_a_node_does_not_go_alone_by_an_answer_from_before_its_cable_was_cut(cut_off: NodeId) -> None:
+    world = two_nodes()
+    survivor = NodeId(1 - cut_off)
+    world.gateway(cut_off, True, lasts=False)
+    world.network.cut |= BOTH_WAYS
+    for _ in range(5):
+        wait(world, 200 * MS)
+        world.gateway(survivor, True, lasts=False)
+    assert status(world, survivor).planes[0].own == ALL_BUCKETS
+    world.gateway(cut_off, False)
+    assert EventType.ALONE_STARTED not in told(world, cut_off)
+
+    world.network.cut.clear()
+    wait(world, 250 * MS)
+    assert {peer.node: peer.state for peer in status(world, cut_off).peers}[cut_off] is MemberState.JOINING
+
+
+def test_a_node_whose_farmd_is_away_goes_alone_later() -> None:
+    world = two_nodes()
+    world.gateway(N1, True, lasts=False)
+    world.power_off(N0)
+    wait(world, 3 * SECOND)
+    assert world.served() == 1.0
 
 
 @pytest.mark.parametrize("drained", [0, 1])

@@ -317,10 +317,11 @@ class World:
         if (node := self._running(name)) is not None:
             self._execute(self.hosts[name], node.request(self._local(name), request, is_lasting=is_lasting))
 
-    def gateway(self, name: NodeId, reachable: bool) -> None:
-        """Whether a node reaches the gateway."""
+    def gateway(self, name: NodeId, reachable: bool, *, lasts: bool = True) -> None:
+        """Whether a node reaches the gateway: from now on if that `lasts`, otherwise now."""
         if (node := self._running(name)) is not None:
-            self._execute(self.hosts[name], node.gateway(self._local(name), reachable))
+            now_ns = self._local(name)
+            self._execute(self.hosts[name], node.gateway(now_ns, reachable, None if lasts else now_ns))
 
     def service(self, name: NodeId, usable: bool) -> None:
         """Whether clients can reach a node; its peers still hear it."""

@@ -202,7 +202,7 @@ def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytes
 def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(founding, "FOLDER", tmp_path)
     done: list[str] = []
-    status = {"farm": "", "phase": "no farm"}
+    status: dict[str, Any] = {"farm": "", "phase": "no farm", "problems": []}
     client = SimpleNamespace(status=lambda: SimpleNamespace(data=status))
     session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
     monkeypatch.setattr(cluster, "start_units", lambda: status.update(farm="web", phase="serving"))
@@ -218,6 +218,10 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     assert ["nothing to do" in text for text in done] == [False, True]
     with pytest.raises(Refused, match="serves other ports there"):
         cluster._is_done(session, vip, 80)
+    status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
+    with pytest.raises(Refused, match="out of the cluster"):
+        cluster._is_done(session, vip)
+    status["problems"] = []
     assert cluster._is_done(session, vip, 443)
 
 

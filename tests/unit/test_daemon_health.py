@@ -298,6 +298,19 @@ def test_without_an_engine_the_answer_is_no(monkeypatch: pytest.MonkeyPatch) -> 
     serving(talk, silent)
 
 
+def test_a_report_that_has_aged_while_farmd_stalled_is_asked_for_again() -> None:
+    well = farms.report(farms.view())
+    reports = [replace(well, at_ns=NOW_NS - 2, deadline_ns=NOW_NS - 1), well]
+
+    async def report() -> EngineReport:
+        return reports.pop(0)
+
+    async def talk(place: Listen, _: HealthChecks) -> None:
+        assert (await ask(place, get("/health"))).startswith(b"HTTP/1.1 200 ")
+
+    serving(talk, report)
+
+
 def test_many_askers_share_one_question() -> None:
     asked = 0
 

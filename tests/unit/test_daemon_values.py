@@ -143,12 +143,21 @@ def test_status_names_a_lost_lease_and_missing_peers() -> None:
     assert status["lease"]["valid"] is False
 
 
+def test_a_server_that_hears_all_others_serve_is_told_to_wait_and_not_to_go_alone() -> None:
+    report = farms.report(farms.view(), deadline_ns=0)
+    me, *others = report.peers
+    held_down = replace(report, peers=(replace(me, leased=False), *(replace(one, leased=True) for one in others)))
+    assert "Wait: node2 and node3 will let this node in" in problems(held_down)[0]
+
+
 def test_a_server_without_the_others_is_not_told_to_take_one_out() -> None:
     """No majority is left that could."""
     report = farms.report(farms.view(), deadline_ns=0)
     me, *others = report.peers
     alone = replace(report, peers=(me, *(replace(peer, state=MemberState.LEFT) for peer in others)))
-    assert [text.partition(". ")[2] for text in problems(alone)[1:]] == ["It comes back when farmd starts there"] * 2
+    assert [text.partition(". ")[2] for text in problems(alone)[1:]] == [
+        f"It comes back when it boots, or with `farmctl ready {node}`" for node in ("node2", "node3")
+    ]
     assert "Start node2 and node3" in problems(alone)[0]
     assert "farmctl remove node2" in str(problems(replace(alone, deadline_ns=2 * NOW_NS)))
 

@@ -327,7 +327,7 @@ class Engine:
                     self._execute(self._node.vote(now, arguments["until_ns"]))
                 return {"wanted": self._wants_vote, "boot": self._boot}
             case "gateway":
-                self._execute(self._node.gateway(now, arguments["reachable"]))
+                self._execute(self._node.gateway(now, arguments["reachable"], arguments.get("asked_ns")))
             case "host":
                 self._service.host_serves = arguments["serves"]
                 self._wake()

@@ -22,6 +22,8 @@ from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
 
 _SHUT_OUT_NS = 3_000_000_000
 """A node that serves alone keeps its vote if clients cannot reach it for less than this time."""
+_OLD_WORD_NS = 2_000_000_000
+"""A node that has lost its peer waits this much longer for a new answer of the gateway. farmd asks, and may be away."""
 
 
 def step(state: State, now_ns: int, inbox: Inbox) -> None:
@@ -60,11 +62,11 @@ def next_ns(state: State) -> int:
     return lost_ns(state) if state.gateway or state.vote_until_ns else FAR_NS
 
 
-def reach_gateway(state: State, now_ns: int, reachable: bool) -> None:
-    """Whether the gateway answers."""
+def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int) -> None:
+    """Whether the gateway has answered the question of `asked_ns`."""
     if reachable and not state.gateway:
         state.gateway_since_ns = now_ns
-    state.gateway = reachable
+    state.gateway, state.gateway_asked_ns = reachable, asked_ns
 
 
 def _allowed(state: State, now_ns: int) -> bool:
@@ -126,6 +128,10 @@ def lost_ns(state: State) -> int:
         if peer.left:
             continue
         lost = max(lost, state.promises.until(node), peer.mutual_ns + settings.timing.promise_ns)
+        if not settings.third_vote and state.gateway_asked_ns < peer.mutual_ns + settings.timing.promise_ns // 2:
+            # Otherwise: 1. Our own cable is cut, and we make a view by the gateway's answer from before the cut.
+            # 2. The cable is back, and that view takes all clients from the peer, which has served them.
+            lost = max(lost, peer.mutual_ns + settings.timing.promise_ns + _OLD_WORD_NS)
         if peer.last is not None and peer.last.alone:
             lost = max(lost, peer.heard_ns + settings.timing.promise_ns)
     return lost

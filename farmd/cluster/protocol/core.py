@@ -253,9 +253,9 @@ class Node:
         self._state.established, self._state.held = established, held
         self._state.counted = True
 
-    def gateway(self, now_ns: int, reachable: bool) -> list[Command]:
-        """Whether the gateway answers on the path that clients use; counts only in profile `available`."""
-        alone.reach_gateway(self._state, now_ns, reachable)
+    def gateway(self, now_ns: int, reachable: bool, asked_ns: int | None = None) -> list[Command]:
+        """Whether the gateway has answered at `asked_ns`; None: until further notice. For profile `available`."""
+        alone.reach_gateway(self._state, now_ns, reachable, FAR_NS if asked_ns is None else asked_ns)
         return self.tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int) -> list[Command]:

@@ -144,6 +144,8 @@ class State:
     gateway: bool = False
     gateway_since_ns: int = NEVER_NS
     """Since when the gateway has answered without a break."""
+    gateway_asked_ns: int = FAR_NS
+    """When the gateway was last asked; `FAR_NS` if farmd does not say."""
     vote_until_ns: int = 0
     """Until then the third vote is ours; 0: it is not."""
     wants_vote: bool = False

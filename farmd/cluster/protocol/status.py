@@ -111,7 +111,7 @@ def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
         return MemberState.UP
     if state.unfit if peer is None else peer.last is not None and peer.last.unfit:
         return MemberState.UNFIT
-    if node not in state.view.members or not state.started:
+    if node not in state.view.members or not state.started or state.waits_outside(now_ns):
         # The peer serves: this node is the one that joins.
         serves = peer is not None and peer.last is not None and peer.last.leased
         return MemberState.UP if serves else MemberState.JOINING
