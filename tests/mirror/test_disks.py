@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.mirror.datapath.kernelmounts import top
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK
@@ -156,6 +157,30 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
         (one.data / "table").unlink()
         one.ctl("resync", "--no-wait")
         two.wait_in_sync()
+
+
+def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
+    with TwoNodes("ers", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
+        write(one.wal / "file", b"x")
+        assert "room" not in one.wait("told of it", lambda status: "the resync failed" in status["trouble"])["trouble"]
+        way_out = re.search("mount -o remount,rw [^`]+", two.status()["trouble"])
+        assert way_out is not None
+        subprocess.run(way_out[0].split(), check=True)
+        assert not two.wait_in_sync()["trouble"]
+        assert (two.wal / "file").read_bytes() == b"x"
+
+
+def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> None:
+    with TwoNodes("ere", second="ext4") as nodes:
+        two = nodes.two
+        begin(nodes)
+        subprocess.run(["mount", "-o", "remount,errors=remount-ro", two.second], check=True)
+        device = Path(top(two.second).source).name
+        Path(f"/sys/fs/ext4/{device}/trigger_fs_error").write_text("a test")
+        assert "read-only" in two.status()["trouble"]
 
 
 def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:

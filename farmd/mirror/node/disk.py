@@ -16,7 +16,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.kernelmounts import mounted_in
+from farmd.mirror.datapath.mounttable import MountTable
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
@@ -79,25 +79,31 @@ def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
             if error.errno not in (errno.EROFS, errno.EIO):
                 continue
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
-            step = f"See `dmesg`; if the disk is sound, `mount -o remount,rw {place}`. Or promote the other node"
-            raise Refused(each.path, cause, step) from error
+            raise Refused(each.path, cause, f"{_how_to_remount(place)}. Or promote the other node") from error
+
+
+def _how_to_remount(place: Path) -> str:
+    return f"See `dmesg`; if the disk is sound, `mount -o remount,rw {place}`"
 
 
 def why_unreachable(config: MirrorConfig, folder: Path) -> str:
     """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
-    mounted = mounted_in(folder)
+    check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"
+    check = f"`dmesg` says why. {check}, then run {start}"
+    options = {each.path: each.options for each in MountTable().entries}
     for each in config.directories:
         place = backing(folder, each)
-        if place not in mounted:
+        if place not in options:
             return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
         try:
             place.stat()
         except OSError as error:
-            return (
-                f"the file system of {each.path} has shut down ({error.strerror}); `dmesg` says why. Run {stop} here, "
-                f"unmount the directory and then its file system, check that and mount it again, then run {start}"
-            )
+            return f"the file system of {each.path} has shut down ({error.strerror}); {check}"
+        if "emergency_ro" in options[place]:  # Newer kernels show ext4 so after an error; older ones as "ro".
+            return f"the file system of {each.path} became read-only after an error; {check}"
+        if "ro" in options[place]:
+            return f"the file system of {each.path} is read-only. {_how_to_remount(place)}"
     return ""
 
 

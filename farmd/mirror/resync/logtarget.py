@@ -71,7 +71,7 @@ class LogResyncTarget:
             text = f"a change could not be made there: {str(error) or type(error).__name__}"
             self._link.send(Op.FAILED, {"text": text})
             self._link.flush()
-            raise PeerError("the resync", text, "It is tried again; see that the disk has room") from error
+            raise PeerError("the resync", text, "It is tried again") from error
         finally:
             self._forget_folder()
             if self._file is not None:
