@@ -147,7 +147,8 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
         assert "split brain" in two.refused("promote")
         assert (two.data / "only-two").exists(), "nothing is merged by itself"
 
-        two.ctl("resync", "--give-up")
+        assert "`resync --give-up`" in two.status()["why"]
+        assert "this copy is given up" in two.ctl("resync", "--give-up")["text"]
         one.wait_in_sync()
         assert not (two.data / "only-two").exists()
         assert (two.data / "only-one").read_text() == "forced"

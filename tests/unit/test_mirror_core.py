@@ -573,6 +573,15 @@ def test_the_side_given_up_becomes_a_blank_target() -> None:
     assert "Demote this node first" in _refusal(_primary().handle(0, Ordered(GiveUp())))
 
 
+def test_a_copy_that_follows_the_primary_is_not_told_to_demote_before_it_is_given_up() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, primary=True)))
+    node.handle(0, PeerSaid(1, BecomeTarget(G1, Plan.LOG, G1)))
+
+    assert "follows the primary already" in _refusal(node.handle(0, Ordered(GiveUp())))
+
+
 def test_a_handover_that_lost_its_peer_says_so() -> None:
     node = _synced()
     node.handle(0, Ordered(Demote(handover=True)))

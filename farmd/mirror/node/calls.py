@@ -116,7 +116,7 @@ class AgentCalls:
         if isinstance(order, Promote):
             order = await self._prepared(order)
         await self._agent.order(order, ORDER_S)
-        return {"text": _DONE[verb]}
+        return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
     async def _prepared(self, order: Promote) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
@@ -202,6 +202,7 @@ class AgentCalls:
 
 _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 """For each of these orders, the message that asks the peer to hand over."""
+_GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
 _DONE = {
     "promote": "this node is primary; the directory can be written",
     "demote": "this node is no longer primary",

@@ -49,7 +49,10 @@ def status_of(state: MirrorState) -> MirrorStatus:
 def _why(state: MirrorState) -> str:
     peer = state.peer_name
     if state.split_brain:
-        return "split brain: each copy has writes that the other does not know; choose which to give up"
+        return (
+            "split brain: each copy has writes that the other does not know; choose which to give up, demote it if it "
+            "is primary, and order `resync --give-up` there"
+        )
     if state.phase is MirrorPhase.PRIMARY:
         return _why_primary(state)
     if state.phase is MirrorPhase.SECONDARY:
