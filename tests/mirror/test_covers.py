@@ -127,15 +127,60 @@ def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> 
     """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:
         begin(nodes)
-        for node in nodes.nodes:
-            place = node.places["data"]
-            uncover = "umount {0}; umount {0}" if node is nodes.one else "umount {}"
-            _below(place, f"echo into the backing directory of node {node.number} >wrong", uncover).wait()
-            node.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
-            nodes.one.wait_in_sync()
-            equal(nodes)
-        nodes.one.ctl("swap")
-        assert is_covered(nodes.one.places["data"])
+        _below(nodes.two.places["data"], "echo into the backing directory >wrong").wait()
+        nodes.two.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
+        equal(nodes)
+
+
+@pytest.mark.parametrize(
+    ("uncover", "chosen", "rows"),
+    [("umount {0}; umount {0}", 0, "an old backup"), ("mount --bind {backing} {0}", 1, "rows")],
+)
+def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
+    uncover: str, chosen: int, rows: str
+) -> None:
+    """If it served on, programs would read from the kernel's cache what neither disk has any more."""
+    with TwoNodes("mcq") as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        (place / "table").write_text("rows")
+        assert (place / "table").read_text() == "rows"
+        uncover = uncover.format(place, backing=one.state / "m" / BACKING)
+        _below(place, "printf 'an old backup' >table", uncover).wait()
+        status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
+        assert status["role"] != "primary"
+        assert "promote the other node, or this one" in status["trouble"]
+        one.wait("covered", lambda status: not status["data_path_pid"] and not status["barred"])
+        assert is_covered(place)
+
+        nodes.nodes[chosen].ctl("promote")
+        equal(nodes)
+        assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]
+
+
+_MOUNTS_SLOWLY = """
+import time
+from farmd.mirror.datapath import covers, image
+mount = image.mount_device
+image.mount_device = lambda *places: (time.sleep(1), mount(*places))
+covers.refuse_if_inside = lambda *places: None
+"""
+"""A mount then begins before the primary steps down, and ends afterwards."""
+
+
+def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path: Path) -> None:
+    with mutated(tmp_path, _MOUNTS_SLOWLY), TwoNodes("mci", "--image", "64M") as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        with (place / "table").open("w"):
+            _below(place, "true", "umount -l {0}; umount {0}").wait()
+            one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
+            one.wait("unmounted", lambda status: not status["data_path_pid"])
+            nodes.two.ctl("promote")
+            one.wait_in_sync()
+            assert is_covered(place)
 
 
 _LOOKS_SLOWLY = """

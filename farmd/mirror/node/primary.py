@@ -201,6 +201,7 @@ class PrimarySide:
         await self.refuse_if_moved()
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
         if self._uncovered:
+            self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
             self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
             await self.mark_everything()  # If that fails, it is tried again.
             for path in sorted(self._uncovered):

@@ -98,10 +98,15 @@ def on_touched(state: MirrorState, path: str) -> None:
     """Other programs may have changed this copy. A secondary may be promoted again when all of its copy was compared.
 
     A node that follows no primary stays promotable, because it may hold the only copy of the data.
+
+    A primary steps down. The kernel caches its mount's names, sizes and contents for ever, so programs would read what
+    the disk no longer has. And a resync would overwrite the peer's untouched copy before anybody has chosen.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)
-    if state.phase is MirrorPhase.SECONDARY:
+    if state.is_primary:
+        claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
+    elif state.phase is MirrorPhase.SECONDARY:
         state.persist(consistent=False)
         on_lost(state)
     if state.session is not None:
