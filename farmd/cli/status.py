@@ -286,8 +286,12 @@ def _voters(status: FarmStatus) -> str:
 
 def _story(status: FarmStatus, now: str) -> str:
     """The last failover."""
-    told = status.get("stories", [])
-    return f"{age(told[-1]['at'], now)} ago: {told[-1]['text']} (farmctl story {told[-1]['id']})" if told else ""
+    if not (told := status.get("stories", [])):
+        return ""
+    text = told[-1]["text"]
+    if not status["problems"]:  # A trouble can end after its story, as when its rule is deleted.
+        text = text.partition(" It is not well yet")[0]
+    return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
 
 
 def _members(status: FarmStatus, now: str, style: Style) -> str:

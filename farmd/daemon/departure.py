@@ -34,6 +34,7 @@ Each node must see that the previous node has left, before it decides whether th
 The lowest waits too: a node whose order came first has seen no other departure, and goes at once.
 """
 _WHY_READY = "somebody has run `farmctl ready`"
+"""`packaging/bin/drain-before-shutdown` looks for these words."""
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
@@ -123,7 +124,7 @@ class Departure:
         yield ProblemData(
             severity="warning",
             text=f"{name} leaves the farm when {when}, in {math.ceil(left_ns / 1e9)} s at the latest",
-            next_step=f"Wait, or keep it in the farm with `farmctl ready {name}`",
+            next_step=f"Wait. Unless it shuts down, `farmctl ready {name}` keeps it in the farm",
             order="ready",
         )
 

@@ -135,10 +135,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ServerCertificate(config, daemon.tell))
     daemon.add(Errands(config, daemon.launcher))
     daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
-    waits, daemon.has_left = False, arguments.has_left_the_farm
-    if daemon.has_left and arguments.as_ordered:
+    waits, daemon.left = False, config if arguments.has_left_the_farm else None
+    if daemon.left and arguments.as_ordered:
         folder.note_used(config)  # Otherwise the next start would take the new files for an edit that nobody applied.
-    if not daemon.has_left:
+    if not daemon.left:
         configs = LocalConfigs.make(newest)
         waits = configs.waits
         config = configs.current.config
@@ -196,7 +196,7 @@ def _check_edit(used: ClusterFiles | None, newest: KeyedConfig) -> None:
         before = farmfile.parse(used.farm_toml, config.path)
         if fingerprint(before) != fingerprint(config):
             cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
-            raise Refused(str(config.path), cause, "Apply it with `farmctl apply` or `farmctl reload`")
+            raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
         # A stored text has passed these checks at an earlier reload.
         if ConfigStore(config.state_dir).find(newest.id, config) is None:
             check_members(before, config)
@@ -247,7 +247,7 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     if ending is Ending.LEFT and (is_kept_running or any(part.is_needed for part in daemon.parts)):
         words.append(_LEFT)
     elif ending is Ending.RELOAD:
-        words += [_ORDERED, _LEFT] if daemon.has_left else [_ORDERED]
+        words += [_ORDERED, _LEFT] if daemon.left else [_ORDERED]
     else:
         return
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")

@@ -76,7 +76,7 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
 
 def _step(config: FarmConfig, group: str) -> str:
     if any(module.name == group and module.pair is not None for module in config.modules):
-        return f"First let its other node have it: run `farmctl module swap {group}`"
+        return f"Its other node must be able to take it over: see `farmctl module show {group}` there"
     return "Start another node first"
 
 

@@ -20,9 +20,10 @@ from farmd.base.servicemanager import show_life
 from farmd.client import network_socket
 from farmd.cluster.engine.configstore import KeyedConfig
 from farmd.config import farmfile
-from farmd.config.farmconfig import ServerConfig
+from farmd.config.farmconfig import FarmConfig, ServerConfig
 from farmd.daemon import api
 from farmd.daemon.eventlog import EventLog
+from farmd.daemon.inforce import check_node_table
 from farmd.daemon.part import Part
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.host.launch import Launcher
@@ -63,8 +64,8 @@ class Daemon:
         self._ending = Ending.STOPPED
         self.is_stopped = False
         """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
-        self.has_left = False
-        """This node has left its farm. It stays out, also through new revisions, until a person brings it back."""
+        self.left: FarmConfig | None = None
+        """The farm that this node has left. It stays out, also through new revisions, until a person brings it back."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -86,8 +87,10 @@ class Daemon:
 
     async def reload_edit(self) -> None:
         """`reload` for files that were edited on this server: it checks more. A node that has left joins again."""
+        if self.left is not None and not farmfile.without_farm(self._config_path):
+            check_node_table(farmfile.load(self._config_path), self.left)
         self.reload(None if self.farm is None else await self.farm.peers())
-        self.has_left = False
+        self.left = None
 
     def reload(self, there: Mapping[NodeId, int] | None = None) -> None:
         """Read the configuration again. `there`: see `LocalFarm.check`.

@@ -65,7 +65,7 @@ class ServerBackend:
             rules=[],
             problems=[],
         )
-        if self._daemon.has_left:
+        if self._daemon.left:
             left = self.outside()
             nothing["phase"] = "left"
             nothing["problems"] = [ProblemData(severity="warning", text=left.cause, next_step=left.next_step)]
@@ -90,7 +90,7 @@ class ServerBackend:
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
         """Join the farm again that this node has left. Otherwise refused."""
-        if alone or member != self.name or not self._daemon.has_left:
+        if alone or member != self.name or not self._daemon.left:
             raise self.outside()
         await self._daemon.reload_edit()
         return Operation(accepted=True, text=f"{member} joins the farm again")
@@ -109,7 +109,7 @@ class ServerBackend:
 
     def outside(self) -> Refused:
         """Why this server cannot do what a member of a cluster can."""
-        if self._daemon.has_left:
+        if self._daemon.left:
             return Refused(self.name, "this server has left the farm", f"`farmctl ready {self.name}` brings it back")
         step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"
         return Refused(self.name, "this server is in no cluster", f"{step}. `farmctl init` begins a new cluster")

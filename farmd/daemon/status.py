@@ -305,7 +305,7 @@ def _member_problems(
         yield ProblemData(
             severity="warning",
             text=f"{member['name']} leaves the farm when its last connection ends, or its time is up",
-            next_step=f"Wait, or keep it in the farm with `farmctl ready {member['name']}`",
+            next_step=f"Wait. Unless it shuts down, `farmctl ready {member['name']}` keeps it in the farm",
             order="ready",
         )
     is_drained = member["state"] in (MemberState.DRAINING, MemberState.DRAINED) and not is_departing

@@ -7,6 +7,7 @@ import json
 import re
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -182,8 +183,25 @@ def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> N
     )
     time.sleep(5)
     assert Farm(lab).status("node3")["phase"] == "left"
+    lab.server("node3").run(["sed", "-i.own", '/^\\[node]/,$ s/"node3"/"node1"/', "/etc/farmd/farm.toml"])
+    assert "has no address of node1" in lab.server("node3").run(["farmctl", "ready", "node3"]).stderr
+    lab.server("node3").run(["mv", "/etc/farmd/farm.toml.own", "/etc/farmd/farm.toml"])
     ctl(lab, "node1", "ready", "node3")
     Farm(lab).wait_serving(NODES, seconds=60)
+
+
+def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
+    def leaves() -> bool:
+        return "node2 leaves the farm" in lab.server("node1").run(["farmctl", "status"]).stdout
+
+    with Connections(lab.plan, 60, ports=(PORT_BY_ADDRESS,)) as connections, ThreadPoolExecutor() as pool:
+        before, rebooted = connections.tally(), pool.submit(lab.power, "node2", Power.REBOOT)
+        Farm(lab).wait("node2 leaves", leaves)
+        ctl(lab, "node1", "ready", "node2")
+        Farm(lab).wait("node2 leaves again", leaves)
+        assert connections.tally().since(before).lost_except("") == 0
+    rebooted.result()
+    Farm(lab).wait_serving(NODES, seconds=120)
 
 
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:

@@ -67,6 +67,18 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
     assert shown(status).endswith("default\n\ndb went to node2 and back, 3m12s ago")
 
 
+def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> None:
+    story = {
+        "id": "a1",
+        "at": NOW,
+        "text": "nothing on node3 listened on web. It is not well yet: see `farmctl status`.",
+    }
+    status = cast(FarmStatus, farm_status() | {"stories": [story]})
+    assert "listened on web. (farmctl story a1)" in shown(status)
+    status["problems"] = [{"severity": "error", "text": "nothing listens", "next_step": "Start it"}]
+    assert "not well yet" in shown(status)
+
+
 def test_a_farm_in_trouble_says_so_first() -> None:
     status = farm_status()
     status["rules"] = []
