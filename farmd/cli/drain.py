@@ -14,7 +14,7 @@ from farmd.base.phrases import listed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import duration, envelope, note, say, say_json
 from farmd.cli.session import Session, verb, wait_until
-from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
+from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState, Role
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client
@@ -109,9 +109,10 @@ def ready(
     """
     client = session.client()
     members = [] if alone else client.status().data["members"]
-    answer = client.ready(node, alone=alone)
-    if any(member["name"] == node and member["state"] == MemberState.LEFT for member in members):
-        answer = _bring_back(session, node)
+    left = [member for member in members if member["name"] == node and member["state"] == MemberState.LEFT]
+    if left and left[0]["role"] != Role.WITNESS:
+        client.ready(node)  # It may have been drained, too.
+    answer = _bring_back(session, node) if left else client.ready(node, alone=alone)
     session.show(answer, answer.data["text"])
 
 
@@ -120,7 +121,7 @@ def _bring_back(session: Session, node: str) -> Answer[Operation]:
     try:
         return replace(session, node=node).client().ready(node)
     except FarmError as error:
-        cause = f"it is not drained any more, but it has left the farm, and cannot be called back: {error.cause}"
+        cause = f"it has left the farm, and cannot be called back: {error.cause}"
         raise PeerError(f"node {node}", cause, f"Switch {node} on, or run `systemctl restart farmd` there") from error
 
 
@@ -138,9 +139,9 @@ def leave(
 ) -> None:
     """Take this node out of the farm.
 
-    The node gives its clients to the other nodes, and then stops. The node comes back with `farmctl ready NODE`, or
-    after a reboot. `farmctl drain` keeps new clients away also after a reboot. To take the node out for good, run
-    `farmctl remove` on another node.
+    The node gives its clients to the other nodes, and then stops. The node comes back with `farmctl ready NODE`, a
+    restart of farmd or a reboot. `farmctl drain` keeps new clients away also after a reboot.
+    To take the node out for good, run `farmctl remove` on another node.
 
     To cut no connection, first run `farmctl drain`, which waits until the last connection has ended. farmd refuses to
     leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this

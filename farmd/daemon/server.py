@@ -65,7 +65,7 @@ class Daemon:
         self.is_stopped = False
         """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
         self.left: FarmConfig | None = None
-        """The farm that this node has left. It stays out, also through new revisions, until a person brings it back."""
+        """The farm that this node has left. It stays out, also through reloads, until a person brings it back."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -86,11 +86,10 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> None:
-        """`reload` for files that were edited on this server: it checks more. A node that has left joins again."""
+        """`reload` for files that were edited on this server: it checks more."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
         self.reload(None if self.farm is None else await self.farm.peers())
-        self.left = None
 
     def reload(self, there: Mapping[NodeId, int] | None = None) -> None:
         """Read the configuration again. `there`: see `LocalFarm.check`.

@@ -181,6 +181,7 @@ def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> N
     Farm(lab).wait(
         "node3 has it", lambda: "A change" in lab.server("node3").run(["cat", "/etc/farmd/farm.toml"]).stdout
     )
+    Farm(lab).wait("node3 reloads", lambda: lab.server("node3").run(["farmctl", "reload"]).returncode == 0)
     time.sleep(5)
     assert Farm(lab).status("node3")["phase"] == "left"
     lab.server("node3").run(["sed", "-i.own", '/^\\[node]/,$ s/"node3"/"node1"/', "/etc/farmd/farm.toml"])

@@ -10,6 +10,7 @@ import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -219,6 +220,21 @@ def test_a_drain_that_is_refused_here_is_given_to_the_node_which_knows_its_modul
     monkeypatch.setattr(Session, "client", client)
     assert ctl(farm, "drain", "node2", "--no-wait") == 0
     assert asked == [None, "node2"]
+
+
+@pytest.mark.parametrize(("role", "asked"), [("node", [None, "node2"]), ("witness", ["node2"])])
+def test_ready_calls_a_server_back_that_has_left(monkeypatch: pytest.MonkeyPatch, role: str, asked: list[str]) -> None:
+    ordered: list[str | None] = []
+
+    def client(session: Session) -> MagicMock:
+        made = MagicMock()
+        made.status().data = {"members": [{"name": "node2", "state": "left", "role": role}]}
+        made.ready.side_effect = lambda _: ordered.append(session.node) or MagicMock(data={"text": ""}, warnings=())  # type: ignore[func-returns-value]
+        return made
+
+    monkeypatch.setattr(Session, "client", client)
+    assert run(["ready", "node2"]) == 0
+    assert ordered == asked
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
