@@ -57,13 +57,14 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     """The commands to run after `create` on the first node, or on the second."""
     start = f"farmctl mirror start {config.name}"
     promote = f"farmctl mirror promote {config.name} --accept first"
-    then = f"Then, on the node whose files are the first content (the other's are lost):\n  {promote}"
+    where = f"on the node whose files are the first content (the other's are lost):\n  {promote}"
     if not is_first:
-        return f"Next, on both nodes:\n  {start}\n{then}"
+        known = "If the other node has the mirror's data already, that is all: this node gets a copy."
+        return f"Next, on both nodes:\n  {start}\n{known}\nIf the mirror is new, {where}"
     keys = ""
     if config.keys:
         keys = f" (its keys are in {config.keys} there; they are node-{config.other} of `farmctl mirror keygen`)"
-    return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\n{then}"
+    return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\nThen, {where}"
 
 
 def _for_the_other(config: MirrorConfig) -> str:

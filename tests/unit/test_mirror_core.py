@@ -565,6 +565,21 @@ def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed()
     assert node.record.history[-1].cause is Cause.FIRST
 
 
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_a_new_disk_is_not_the_first_content_beside_a_peer_that_has_the_data(is_whole: bool) -> None:
+    """Else the empty copy overwrites a peer that is half-synced, and makes a split brain with one that is whole."""
+    node = _node(None)
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, consistent=is_whole)))
+    for accept in Accept:
+        text = _refusal(node.handle(0, Ordered(Promote(accept))))
+        assert "node 2 has the mirror's data" in text
+        assert "--give-up" in text
+
+    node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
+    assert _claim(node.handle(0, Ordered(Promote(Accept.FIRST)))).forced
+
+
 def test_the_side_given_up_becomes_a_blank_target() -> None:
     node = _node()
     node.handle(0, Ordered(GiveUp()))

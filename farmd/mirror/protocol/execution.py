@@ -62,10 +62,11 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if state.split_brain and order.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
+        if theirs is not None and theirs.generation != BLANK:
+            return refusals.peer_has_data(state)
         # The register may still name a generation of a mirror that was removed. The administrator overrules the
         # register with `--accept stale`. For a blank copy that is allowed only if the peer is blank, too.
-        peer_is_blank = theirs is not None and theirs.generation == BLANK
-        may_begin = order.accept is Accept.FIRST or (order.accept is Accept.STALE and peer_is_blank)
+        may_begin = order.accept is Accept.FIRST or (order.accept is Accept.STALE and theirs is not None)
         return None if may_begin else refusals.blank(state)
     if order.accept is Accept.FIRST:
         return refusals.not_first(state)

@@ -82,6 +82,16 @@ def blank(state: MirrorState) -> Refused:
     )
 
 
+def peer_has_data(state: MirrorState) -> Refused:
+    """This copy is blank, as on a new disk, and the peer's is not."""
+    peer = state.peer_name
+    return Refused(
+        "promote",
+        f"this copy holds nothing of the mirror yet, and {peer} has the mirror's data",
+        f"Promote {peer}. To replace that data with the files of this node, first order `resync --give-up` there.",
+    )
+
+
 def not_first(state: MirrorState) -> Refused:
     """`--accept first`, although the mirror has content."""
     return Refused(
