@@ -356,7 +356,13 @@ def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_a
 
 def test_who_compares_on_the_wrong_node_is_sent_to_the_primary() -> None:
     assert "Give the order to the primary" in _refusal(_node().handle(0, Ordered(VerifyOrder())))
-    assert "Wait for the end of the resync" in _refusal(_primary().handle(0, Ordered(VerifyOrder())))
+    assert _refusal(_node().handle(0, Ordered(Demote(handover=True)))).startswith("swap")
+
+
+@pytest.mark.parametrize("order", [VerifyOrder(), Demote(handover=True)])
+def test_nobody_is_told_to_wait_for_a_resync_that_does_not_run(order: VerifyOrder | Demote) -> None:
+    assert "No resync runs" in _refusal(_primary().handle(0, Ordered(order)))
+    assert "Wait for the end of the resync" in _refusal(_all_sent(_primary()).handle(0, Ordered(order)))
 
 
 def test_a_late_reading_of_the_register_denies_nobody() -> None:

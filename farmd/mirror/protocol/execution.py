@@ -111,7 +111,7 @@ def _verify(state: MirrorState, order: VerifyOrder) -> None:
         state.done(order)
         return
     if state.phase is MirrorPhase.PRIMARY:
-        state.refuse(order, refusals.wrong_role("verify", "not in sync", "Wait for the end of the resync."))
+        state.refuse(order, refusals.not_in_sync(state, "verify"))
     else:
         state.refuse(order, refusals.wrong_role("verify", str(state.phase), "Give the order to the primary."))
 

@@ -7,7 +7,7 @@ from farmd.base.errors import Refused
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
-from farmd.mirror.protocol.state import MirrorPhase, MirrorState
+from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
 def denied(state: MirrorState, register: Register) -> Refused:
@@ -136,6 +136,14 @@ def split(state: MirrorState, order: str) -> Refused:
         f"split brain: this node has {listed(state.record.history)}; {state.peer_name} has {listed(theirs)}",
         "Choose the side to give up. Demote it if it is primary, then `resync --give-up` there: its changes are lost.",
     )
+
+
+def not_in_sync(state: MirrorState, order: str) -> Refused:
+    """The order needs a peer in sync, and this primary has none."""
+    step = "Wait for the end of the resync."
+    if state.peer_sync is PeerSync.NONE:
+        step = "No resync runs: `farmctl mirror status` says why."
+    return wrong_role(order, f"primary without an up-to-date {state.peer_name}", step)
 
 
 def wrong_role(order: str, role: str, next_step: str) -> Refused:

@@ -7,7 +7,7 @@ Then it resigns. If the peer is lost during a swap, the order is refused, and no
 
 from __future__ import annotations
 
-from farmd.mirror.protocol import claims, refusals, source
+from farmd.mirror.protocol import claims, refusals
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import (
     Checkpoint,
@@ -31,20 +31,18 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
 
 def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
+    verb = "swap" if order.handover else "demote"
     if state.resign_order is not None and state.resign_order is not order:
         state.refuse(
-            order, refusals.wrong_role("demote", "resigning already", "Wait until this node is no longer primary.")
+            order, refusals.wrong_role(verb, "resigning already", "Wait until this node is no longer primary.")
         )
     elif state.phase is not MirrorPhase.PRIMARY:
-        state.refuse(order, refusals.wrong_role("demote", str(state.phase), "Give the order to the primary."))
+        state.refuse(order, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:
         cause = "waiting for the arbiter's answer"
-        state.refuse(order, refusals.wrong_role("demote", cause, "Try again when status shows it alone or in sync."))
+        state.refuse(order, refusals.wrong_role(verb, cause, "Try again when status shows it alone or in sync."))
     elif order.handover and state.peer_sync is not PeerSync.SYNCED:
-        cause = f"primary without an up-to-date {state.peer_name}"
-        waits = source.why_no_resync(state)
-        step = "No resync begins by itself: see its status." if waits else "Wait for the end of the resync."
-        state.refuse(order, refusals.wrong_role("swap", cause, step))
+        state.refuse(order, refusals.not_in_sync(state, verb))
     else:
         _resign(state, now_ns, order)
 
