@@ -24,7 +24,7 @@ enum checksum_finding {
 	CHECKSUM_DATA = 4,	// other contents, or another symlink or device
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
 	CHECKSUM_LINKS = 6,	// the file has other hard links on the target than on the source
-	CHECKSUM_CHANGING = 7,	// the source changed while it was read, in every round
+	CHECKSUM_CHANGING = 7,	// the source changed each time it was read
 	CHECKSUM_UNREADABLE = 8 // the source cannot be read, or is a mount point
 };
 

@@ -21,7 +21,7 @@
 #define ALLOWED	      SECCOMP_RET_ALLOW
 #define REFUSED	      (SECCOMP_RET_ERRNO | EPERM)
 #define SOFT_OFFLINE  101	  // MADV_SOFT_OFFLINE, which libc does not name
-#define NOT_LINUX     0x40000000u // x86's third ABI: other numbers for the same calls
+#define X32_CALLS     0x40000000u // the x32 ABI: other numbers for the same calls
 
 #if defined(__x86_64__)
 #define ARCH AUDIT_ARCH_X86_64
@@ -283,7 +283,7 @@ static void make_filter(struct program *program, const struct parts *copy)
 	emit(program, BPF_JMP | BPF_JEQ | BPF_K, 1, 0, ARCH);
 	verdict(program, SECCOMP_RET_KILL_PROCESS);
 	load(program, offsetof(struct seccomp_data, nr));
-	emit(program, BPF_JMP | BPF_JGE | BPF_K, 0, 1, NOT_LINUX);
+	emit(program, BPF_JMP | BPF_JGE | BPF_K, 0, 1, X32_CALLS);
 	verdict(program, REFUSED);
 	// Calls with checked arguments come first, for speed: the kernel runs the filter at each of these calls. For a
 	// call that is always allowed it caches the verdict.

@@ -103,12 +103,12 @@ def _state(call: _Call) -> int:
 
 
 def _count(call: _Call) -> int:
-    """`incloop` and `checkloop`: failures are counted by farmd itself when a script orders a restart with `-i`."""
+    """`incloop`, `checkloop` and `resetloop` do nothing: farmd counts the restarts that a script orders with `-i`."""
     return 0
 
 
 def _open_traffic(call: _Call) -> int:
-    """`saferpc_send vipd SETGROUPS ...`: farmd opens when the application is well and closes before it stops."""
+    """`saferpc_send vipd SETGROUPS ...` does nothing. farmd gives a node clients while its application is well."""
     return 0
 
 

@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 ANSWER_S = 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
-_ROUNDS = 5
+_MOST_PASSES = 5
 """At most this many passes run before changes are frozen."""
 PROBE_BYTES = 8 << 20
 """A diff sends this many bytes to measure the link's speed."""
@@ -174,9 +174,9 @@ class Resync:
     async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
         self.running = work = RunningWork("resync")
         try:
-            for _ in range(_ROUNDS):
+            for _ in range(_MOST_PASSES):
                 began = time.monotonic()
-                await self._sync(work, self._rate)
+                await self._copying_pass(work, self._rate)
                 if time.monotonic() - began < _QUICK_S:
                     break
             async with changes_frozen(primary):
@@ -190,7 +190,7 @@ class Resync:
     async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
         try:
             async with asyncio.timeout(self.config.freeze_s):
-                counters, found = await self._sync(work, 0)
+                counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
             cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be frozen"
             raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends") from error
@@ -221,7 +221,7 @@ class Resync:
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
             await primary.attach(sock, token, epoch)
 
-    async def _sync(self, work: RunningWork, rate: int) -> tuple[dict[str, int], list[Difference]]:
+    async def _copying_pass(self, work: RunningWork, rate: int) -> tuple[dict[str, int], list[Difference]]:
         counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate)
         work.passes += 1
         work.pass_began = time.monotonic()
