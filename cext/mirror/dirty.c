@@ -6,8 +6,9 @@
 // event covers its names and the small files in it, so making a thousand files costs one event. After a crash
 // everything that coarse events named is compared.
 //
-// *Fine* events name 64 KiB of a file, its attributes, or one name. They come in addition while the peer is away, and
-// no change waits for them. If this node did not crash, a resync sends only what the fine events name.
+// *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was renamed or got a further
+// name. They come in addition while the peer is away, and no change waits for them. If this node did not crash, a
+// resync sends only what the fine events name.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name

@@ -32,7 +32,7 @@ _AWAY = SILENT | {MemberState.JOINING}
 
 @dataclass(frozen=True, slots=True)
 class DrainProgress:
-    """How far a drain is. `connections` is None when the node tells nobody."""
+    """How far a drain is. `connections` is None when the node has not reported a count."""
 
     node: str
     state: str
@@ -69,8 +69,8 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until the last is gone.
 
-    The connections have an hour to end, or `drain_deadline_s` in farm.toml. Prints how many are left whenever that
-    changes. If a module moves to another node, as a database does, the command also waits until that node serves it.
+    The connections have an hour to end, or `drain_deadline_s` in farm.toml. Prints how many are left as their number
+    falls. If a module moves to another node, as a database does, the command also waits until that node serves it.
     Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain.
     """
     client = session.client()
@@ -185,7 +185,7 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
             time.sleep(_POLL_S / 5)  # It may start again, as for another configuration. Then it goes on.
             continue
         if me is None:
-            return  # It goes on for its mirrors alone.
+            return  # The node has left. Its farmd still runs, outside the farm.
         if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last and not has_begun:
             _show(session, current)
         last = current

@@ -31,7 +31,7 @@ _TURN_S = 1.0
 """Nodes that leave together do so in the order of their numbers, this many seconds apart.
 
 Each node must see that the previous node has left, before it decides whether the farm can do without it.
-The lowest waits too: a node whose order came first has seen no other departure, and goes at once.
+The lowest node waits one turn, too: another node may have got its order earlier, and be leaving right now.
 """
 _WHY_READY = "somebody has run `farmctl ready`"
 """`packaging/bin/drain-before-shutdown` looks for these words."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders after which nobody would serve, refused before anything happens. Pure."""
+"""Refuses orders after which the farm would be *dark*: no node would serve new clients. Pure."""
 
 from __future__ import annotations
 

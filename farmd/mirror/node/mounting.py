@@ -105,7 +105,7 @@ class Mounting:
                 bytes.fromhex(log["mirror"]),
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
-                logs_unsynced=bool(log.get("covers_unsynced")),
+                logs_unsynced=bool(log.get("logs_unsynced")),
             )
         except BaseException:
             fs.unmount(force=True)

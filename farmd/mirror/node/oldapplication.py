@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a primary whether the application of its module may still run on the other server.
 
-Otherwise: 1. A primary is replaced while its farmd hangs, so nobody ends its application. 2. Its copy follows the new
-primary, which hands the module back. 3. The old application remembers old data, and opens the new files by name.
+Otherwise: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node 1 is resynced
+and gets the module back. That application then writes into the new files, from what it remembers of the old data.
 
-Only modules go by this. To a mirror without one nobody says that an application has ended, and nobody asks.
+Only mirrors of a module use this. For other mirrors `may_run` stays true, and has no effect.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ class OldApplication:
         self.may_run = True
         """From this agent's start, and from each promotion, until farmd says that it has ended."""
         self._peer = peer
-        self._there_in: int | None = None
-        """The session in which the peer has said that its own may run."""
+        self._said_in_session: int | None = None
+        """The session in which the peer has said that its old application may still run."""
         peer.handlers[_KIND] = self._hear
 
     @property
     def may_run_there(self) -> bool:
         """What the peer has said last over the present connection."""
-        return self._peer.control is not None and self._there_in == self._peer.session
+        return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def note(self, event: MirrorEventType) -> None:
-        """Each handover needs a resync before it, so the peer hears in time."""
+        """At a promotion set `may_run`. When a resync starts, tell the peer: a resync comes before every handover."""
         if event is MirrorEventType.PRIMARY:
             self.may_run = True
         elif event is MirrorEventType.RESYNC_STARTED:
             self._tell()
 
     def has_ended(self) -> None:
-        """farmd says so."""
+        """farmd reports that the application on this node has ended. Tell the peer."""
         self.may_run = False
         self._tell()
 
@@ -49,4 +49,4 @@ class OldApplication:
         self._peer.say({KIND: _KIND, "may_run": self.may_run})
 
     def _hear(self, message: Message) -> None:
-        self._there_in = self._peer.session if message.get("may_run") is True else None
+        self._said_in_session = self._peer.session if message.get("may_run") is True else None

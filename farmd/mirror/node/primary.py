@@ -107,7 +107,7 @@ class PrimarySide:
             "peer_ms": int(self._config.peer_timeout_s * 1000),
         }
         journal = self._journal
-        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "covers_unsynced": journal.logs_unsynced}
+        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.logs_unsynced}
         try:
             await child.do("mount", settings=settings, log=log)
         except FarmError:

@@ -4,7 +4,7 @@
 Orders:
 
 - `confine`: from now on the process can write only to the copy and its own folder. It may carry a pipe, which
-  replaces the log.
+  becomes its standard output and error.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
