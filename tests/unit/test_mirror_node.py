@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 from collections.abc import Callable
@@ -411,3 +412,21 @@ def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> 
         assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
     asyncio.run(story())
+
+
+def test_the_owner_hears_that_a_child_is_gone_before_an_order_to_it_fails() -> None:
+    """Otherwise: 1. `promote` finds the data path dead. 2. The core still is primary, and answers "done"."""
+
+    async def scene() -> None:
+        child, events = await ChildProcess.start(), list[str]()
+        child.on_event = lambda event: events.append(event["type"])
+        os.kill(child.pid, signal.SIGKILL)
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222 - the loop must not see the end yet
+        try:
+            with pytest.raises(KernelError):
+                await child.do("stats")
+            assert events == ["gone"]
+        finally:
+            await child.end()
+
+    asyncio.run(scene())

@@ -76,6 +76,8 @@ class ChildProcess:
         try:
             return await self._line.ask(verb, *fds, within_s=ANSWER_S, **order)
         except (DaemonUnreachable, TimedOut) as error:
+            if isinstance(error, DaemonUnreachable):  # The owner must get the event "gone" before it goes on.
+                await asyncio.wait({self._reader}, timeout=END_S)
             raise KernelError(_NAME, f"{verb} failed: {error.cause}", SEE_LOG) from error
         except FarmError as error:
             raise KernelError(error.subject, error.cause, error.next_step) from error
