@@ -172,6 +172,7 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
     has_begun, began_s = False, time.monotonic()
     answered_s = began_s
     while time.monotonic() < min(began_s + within_s, answered_s + _RESTART_S):
+        asked_s = time.monotonic()
         try:
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
                 if event["type"] == "leave.failed":
@@ -180,8 +181,8 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
             answered_s = time.monotonic()
             me = next((member for member in client.status().data["members"] if member["self"]), None)
         except (DaemonUnreachable, PeerError, TimedOut) as error:
-            if has_begun and not isinstance(error, TimedOut):
-                return  # farmd has ended, as it does once its node has left.
+            if has_begun and answered_s < asked_s and not isinstance(error, TimedOut):
+                return  # farmd has ended, as it does without systemd once its node has left.
             time.sleep(_POLL_S / 5)  # It may start again, as for another configuration. Then it goes on.
             continue
         if me is None:
@@ -189,6 +190,8 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
         if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last and not has_begun:
             _show(session, current)
         last = current
+    if has_begun:
+        return
     cause = "farmd does not say that the node has left, so the node may still serve connections"
     raise TimedOut("leave", cause, "See `farmctl status` on another node before you switch this one off")
 

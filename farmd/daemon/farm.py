@@ -131,6 +131,11 @@ class LocalFarm:
             how = "reattached" if one.reattached else "attached"
             self._tell("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
 
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node has begun to leave the farm."""
+        return self._engine.leaving
+
     def stop_soon(self) -> None:
         """farmd ends and is not restarted at once: tell balancers to send no clients here."""
         if self._health is not None:

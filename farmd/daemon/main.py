@@ -240,16 +240,10 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         clear_host()
-    if daemon.is_stopped:
+    if daemon.is_stopped or not daemon.has_successor:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
-    is_kept_running = "--systemd" in words  # If farmd ended, systemd would restart it, and it would join again.
-    if ending is Ending.LEFT and (is_kept_running or any(part.is_needed for part in daemon.parts)):
-        words.append(_LEFT)
-    elif ending is Ending.RELOAD:
-        words += [_ORDERED, _LEFT] if daemon.left else [_ORDERED]
-    else:
-        return
+    words += [_ORDERED] * (ending is Ending.RELOAD) + [_LEFT] * (ending is Ending.LEFT or daemon.left is not None)
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")
     os.execv(sys.executable, [sys.executable, "-P", "-m", "farmd.daemon", *words])
 

@@ -26,7 +26,7 @@ from farmd.daemon.eventlog import EventLog
 from farmd.daemon.inforce import check_node_table
 from farmd.daemon.part import Part
 from farmd.daemon.serverbackend import ServerBackend
-from farmd.host.launch import Launcher
+from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 
 if TYPE_CHECKING:
@@ -121,6 +121,8 @@ class Daemon:
 
     def start_again(self) -> None:
         """End soon, and become the next daemon, with the configuration as it is then."""
+        if self.farm is not None and self.farm.is_leaving:
+            return  # This daemon ends in a moment, and the next one must stay out of the farm.
         self._ending = Ending.RELOAD
         asyncio.get_running_loop().call_later(_ANSWER_FIRST_S, self._stop.set)
 
@@ -167,9 +169,16 @@ class Daemon:
             both.create_task(httpd.serve(app, self.server.api_socket, self._stop, httpd.OWN, self._passes_sockets_on))
             both.create_task(httpd.serve(*network, self._stop, httpd.ANYBODY, self._passes_sockets_on))
 
+    @property
+    def has_successor(self) -> bool:
+        """Whether this process becomes the next daemon when `run` has returned."""
+        if self._ending is Ending.LEFT:  # If farmd ended, systemd would restart it, and it would join again.
+            return isinstance(self.launcher, SystemdUnits) or any(part.is_needed for part in self.parts)
+        return self._ending is Ending.RELOAD
+
     def _passes_sockets_on(self) -> bool:
         """Whether this process is about to become the next daemon, and that one serves the same sockets."""
-        if self._ending is not Ending.RELOAD:
+        if not self.has_successor:
             return False
         try:
             next_one = farmfile.without_farm(self._config_path) or farmfile.load(self._config_path).server

@@ -173,7 +173,7 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     ctl(lab, "node3", "leave")
     assert "farmctl ready node3" in ctl(lab, "node1", "status")
-    Farm(lab).wait("node3 says so", lambda: "has left" in lab.server("node3").run(["farmctl", "status"]).stdout)
+    assert "has left" in ctl(lab, "node3", "status")
     assert "would get the new keys" in lab.server("node1").run(["farmctl", "replace", "node3"]).stderr
 
     lab.server("node1").run(["sed", "-i", "1i # A change.", "/etc/farmd/farm.toml"])

@@ -197,7 +197,7 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
         raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 30 if has_left else 1)
+    monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 3 if has_left else 1)
     assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
     assert ("may still serve" in capsys.readouterr().err) != has_left
 

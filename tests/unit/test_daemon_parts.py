@@ -61,6 +61,7 @@ def test_a_daemon_that_becomes_the_next_one_can_be_stopped_meanwhile(monkeypatch
     asyncio.run(main._serve(ended))
     assert handlers == [signal.SIG_DFL]
 
+    ended.has_successor, ended.left = True, None
     monkeypatch.setattr("sys.argv", ["farmd", "--systemd"])
     monkeypatch.setattr("os.execv", lambda *_: handlers.append("the next one"))
     for ended.is_stopped in (True, False):  # The signal came while it ended, or not at all.
@@ -114,6 +115,14 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
         daemon.reload()
 
     asyncio.run(apply())
+
+
+def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    daemon: Any = server.Daemon(KeyedConfig.load(path).config.server, path, SimpleNamespace())
+    daemon.farm = SimpleNamespace(is_leaving=True)
+    daemon.start_again()
+    assert not daemon.has_successor
 
 
 def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
