@@ -71,7 +71,8 @@ def drain(
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml. Prints how many are left as their number
     falls. If a module moves to another node, as a database does, the command also waits until that node serves it.
-    Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain.
+    Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain. If no other node can serve any more, NODE gets
+    clients again although it is drained.
     """
     client = session.client()
     had = set() if force or no_wait else _served(client, by=node)

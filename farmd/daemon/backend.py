@@ -43,7 +43,6 @@ if TYPE_CHECKING:
 
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""
-"""How long an order waits for the node that it concerns to take notice."""
 
 
 class DaemonBackend(ServerBackend):
@@ -190,7 +189,7 @@ class DaemonBackend(ServerBackend):
         return filter_.probe(frame)
 
     async def leave(self, force: bool, within_s: int) -> Operation:
-        """Leave the farm in the planned way, after a drain; farmd ends once the engine has left."""
+        """Leave the farm in the planned way, after a drain. Returns when a view names the departure."""
         if not force:
             refuse_dark_leave(self._config, await self._engine.report(), self._movable())
         self.departure.begin(within_s, force=force)
