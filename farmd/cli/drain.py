@@ -69,8 +69,10 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until the last is gone.
 
-    The connections have an hour to end, or `drain_deadline_s` in farm.toml. Prints how many are left as their number
-    falls. If a module moves to another node, as a database does, the command also waits until that node serves it.
+    The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
+    left as their number falls.
+
+    If a module moves to another node, as a database does, the command also waits until that node serves it.
     Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain. If no other node can serve any more, NODE gets
     clients again although it is drained.
     """
@@ -140,15 +142,15 @@ def leave(
 ) -> None:
     """Take this node out of the farm.
 
-    The node gives its clients to the other nodes, and then stops. The node comes back with `farmctl ready NODE`, a
+    The node gives its clients to the other nodes, and stops serving. The node comes back with `farmctl ready NODE`, a
     restart of farmd or a reboot. `farmctl drain` keeps new clients away also after a reboot.
     To take the node out for good, run `farmctl remove` on another node.
 
-    To cut no connection, first run `farmctl drain`, which waits until the last connection has ended. farmd refuses to
+    To cut no connection, first run `farmctl drain`, which gives connections an hour to end. farmd refuses to
     leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this
     node waits to leave, this node stays.
 
-    While the node waits, `farmctl ready` on any node keeps it in the farm. Ctrl-C does not: it only ends the display.
+    While the node waits, `farmctl ready NODE` on any node keeps it in the farm. Ctrl-C only ends the display.
     If all other nodes are drained, this node takes new clients until it leaves.
     """
     client = session.client()
@@ -160,7 +162,7 @@ def leave(
             _follow_leave(session, client, seen, within + _LEAVE_MORE_S)
             note(f"{answer.node} has left the farm. `farmctl ready {answer.node}` or a reboot brings it back")
     except KeyboardInterrupt:
-        note("farmctl: the node still leaves. To keep it in the farm, run `farmctl ready`")
+        note(f"farmctl: the node still leaves. To keep it in the farm, run `farmctl ready {answer.node}`")
         raise
 
 
