@@ -103,7 +103,7 @@ def ready(
         bool, typer.Option("--alone", help="Serve without a majority; the lost servers must be off")
     ] = False,
 ) -> None:
-    """End the drain of NODE, or bring it back after `leave`: it gets new clients again.
+    """Give NODE new clients again, after `drain` or `leave`.
 
     With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
@@ -193,8 +193,6 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
         if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last and not has_begun:
             _show(session, current)
         last = current
-    if has_begun:
-        return
     cause = "farmd does not say that the node has left, so the node may still serve connections"
     raise TimedOut("leave", cause, "See `farmctl status` on another node before you switch this one off")
 

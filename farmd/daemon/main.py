@@ -243,7 +243,8 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     if daemon.is_stopped or not daemon.has_successor:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
-    words += [_ORDERED] * (ending is Ending.RELOAD) + [_LEFT] * (ending is Ending.LEFT or daemon.left is not None)
+    stays_out = ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again)
+    words += [_ORDERED] * (ending is Ending.RELOAD) + [_LEFT] * stays_out
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")
     os.execv(sys.executable, [sys.executable, "-P", "-m", "farmd.daemon", *words])
 
@@ -320,7 +321,7 @@ def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, 
 def _clear_host(config: FarmConfig) -> None:
     """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
     with suppress(OSError):
-        RevisionArchive(config.state_dir).set_used(None)
+        RevisionArchive(config.state_dir).note_left()
     try:
         _purge(config)
     except FarmError as error:

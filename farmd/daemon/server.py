@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 _ANSWER_FIRST_S = 0.1
 """Between a reload's answer and the end of the server that sends it."""
+_LEAVE_S = 10.0
+"""An engine that has begun to leave the farm ends within this time."""
 _PART_PAUSE_S = 1.0
 """Before a part that failed runs again."""
 _TOLD_AGAIN_S = 600.0
@@ -66,6 +68,8 @@ class Daemon:
         """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
         self.left: FarmConfig | None = None
         """The farm that this node has left. It stays out, also through reloads, until a person brings it back."""
+        self.joins_again = False
+        """A person has brought it back: the next daemon joins."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -142,9 +146,11 @@ class Daemon:
         tasks.append(asyncio.create_task(show_life(), name="watchdog"))
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
-        done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         if self.farm is not None:
-            if ends[-1] in done:
+            if self.farm.is_leaving and not self.is_stopped:  # The leave may have begun after a reload was accepted.
+                await asyncio.wait([ends[-1]], timeout=_LEAVE_S)
+            if ends[-1].done():
                 self._ending = Ending.LEFT
             await self.farm.end(self._ending)
         self._stop.set()

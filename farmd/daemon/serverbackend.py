@@ -93,7 +93,7 @@ class ServerBackend:
         if alone or member != self.name or not self._daemon.left:
             raise self.outside()
         await self._daemon.reload_edit()
-        self._daemon.left = None
+        self._daemon.joins_again = True
         return Operation(accepted=True, text=f"{member} joins the farm again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:

@@ -74,12 +74,24 @@ class RevisionArchive:
 
     def used(self) -> ClusterFiles | None:
         """What farmd came up with last, farm.toml with its `[node]` table; None if this server is in no farm."""
+        return self._files("used")
+
+    def left(self) -> ClusterFiles | None:
+        """What was `used` when this server left its farm; None if it has not, or is in no farm any more."""
+        return self._files("left")
+
+    def note_left(self) -> None:
+        """This server has left its farm, so any valid farm.toml may follow. Raises OSError."""
+        (self._folder / "used").replace(self._folder / "left")
+
+    def _files(self, name: str) -> ClusterFiles | None:
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-            return ClusterFiles.decode(json.loads((self._folder / "used").read_text()))
+            return ClusterFiles.decode(json.loads((self._folder / name).read_text()))
         return None
 
     def set_used(self, files: ClusterFiles | None) -> None:
         """For `used`. Raises OSError."""
+        (self._folder / "left").unlink(missing_ok=True)
         if files is None:
             (self._folder / "used").unlink(missing_ok=True)
         elif files != self.used():

@@ -136,7 +136,7 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
 
     Returns a sentence that says where the edit is now; "" if nothing was restored. Raises as `put`.
     """
-    used, newest = archive.used(), archive.newest()
+    used, newest = archive.used() or archive.left(), archive.newest()
     if used is None:
         return ""
     known = [replace(used, farm_toml=shared(used.farm_toml)), *([newest.revision.files] if newest else [])]

@@ -171,6 +171,7 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
 
 
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
+    lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
     ctl(lab, "node3", "leave")
     assert "farmctl ready node3" in ctl(lab, "node1", "status")
     assert "has left" in ctl(lab, "node3", "status")

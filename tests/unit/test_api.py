@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -207,6 +208,7 @@ def test_events_page_and_long_poll(farm: Served) -> None:
 
 def test_a_server_in_no_cluster_says_so_to_orders_that_only_members_know(farm: Served) -> None:
     farm.backend.is_member = False
+    farm.backend._daemon = MagicMock(left=None)
     status, answer = ask(farm, "POST", "/v1/invitations", b"{}")
     assert (status, answer["data"]["cause"]) == (409, "this server is in no cluster")
     assert "farmctl invite" in answer["data"]["next_step"]

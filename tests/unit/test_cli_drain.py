@@ -20,7 +20,7 @@ from farmd.cli.members import _or_keep
 from farmd.cli.session import Session
 from farmd.client import Client
 from farmd.model.answers import FarmStatus
-from tests.unit.fakefarmd import Served, line_of, running_farmctl, serving
+from tests.unit.fakefarmd import Served, farm_status, line_of, running_farmctl, serving
 
 
 @pytest.fixture
@@ -194,10 +194,11 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
             raise faults.pop(0)
         if has_left:
             farm.backend.log.append("leave.begun", "node1 leaves the farm now", {})
+            return farm_status() | {"members": []}
         raise DaemonUnreachable("farmd", "it ended", "-")
 
     monkeypatch.setattr(farm.backend, "status", status)
-    monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 3 if has_left else 1)
+    monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 30 if has_left else 1)
     assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
     assert ("may still serve" in capsys.readouterr().err) != has_left
 
