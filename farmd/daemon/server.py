@@ -189,7 +189,7 @@ class Daemon:
         try:
             next_one = farmfile.without_farm(self._config_path) or farmfile.load(self._config_path).server
         except FarmError:
-            return False
+            return True  # The next daemon restores the files that this one has used.
         return next_one.api_socket == self.server.api_socket
 
     async def _keep(self, part: Part) -> None:
