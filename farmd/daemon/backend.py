@@ -114,10 +114,8 @@ class DaemonBackend(ServerBackend):
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
         view, text = (await self._engine.report()).view, f"{member} takes its share again"
-        tables = [
-            view.weights[one.index] for one in self._config.groups if view and one.name not in self._config.single
-        ]
-        if tables and not any(table[target.id] for table in tables):
+        shared = [group.index for group in self._config.groups if group.name not in self._config.single]
+        if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has the weight 0. For clients run `farmctl weight {member} 100`"
         return await self._order(text, kind="ready", member=target.id)
 

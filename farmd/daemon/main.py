@@ -135,10 +135,12 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(ServerCertificate(config, daemon.tell))
     daemon.add(Errands(config, daemon.launcher))
     daemon.add(PlannedOrders(config, nodes, lambda: daemon.guard.accounts, daemon.tell))
-    waits, daemon.left = False, config if arguments.has_left_the_farm else None
-    if daemon.left and arguments.as_ordered:
-        folder.note_used(config)  # Otherwise the next start would take the new files for an edit that nobody applied.
-    if not daemon.left:
+    waits = False
+    if arguments.has_left_the_farm:
+        daemon.left = config
+        if arguments.as_ordered:
+            folder.note_used(config)  # Otherwise the next start would take these files for an edit that nobody applied.
+    else:
         configs = LocalConfigs.make(newest)
         waits = configs.waits
         config = configs.current.config
@@ -243,8 +245,10 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     if daemon.is_stopped or not daemon.has_successor:
         return
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
-    stays_out = ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again)
-    words += [_ORDERED] * (ending is Ending.RELOAD) + [_LEFT] * stays_out
+    if ending is Ending.RELOAD:
+        words.append(_ORDERED)
+    if ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again):
+        words.append(_LEFT)
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")
     os.execv(sys.executable, [sys.executable, "-P", "-m", "farmd.daemon", *words])
 
