@@ -4,21 +4,20 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import duration, envelope, note, say, say_json
 from farmd.cli.session import Session, verb, wait_until
-from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState, Role
+from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
 
 if TYPE_CHECKING:
-    from farmd.client import Answer, Client
-    from farmd.model.answers import Operation
+    from farmd.client import Client
 
 _POLL_S = 0.5
 _MOVE_S = 120.0
@@ -78,13 +77,7 @@ def drain(
     """
     client = session.client()
     had = set() if force or no_wait else _served(client, by=node)
-    try:
-        answer = client.drain(node, force=force, reason=reason)
-    except Refused as refusal:
-        try:  # Only the node itself knows which of its modules can move.
-            answer = replace(session, node=node).client().drain(node, force=force, reason=reason)
-        except FarmError:
-            raise refusal from None
+    answer = client.drain(node, force=force, reason=reason)
     session.show(answer, answer.data["text"], stream=not no_wait)
     if no_wait:
         return
@@ -110,22 +103,8 @@ def ready(
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
     NODE was away.
     """
-    client = session.client()
-    members = [] if alone else client.status().data["members"]
-    left = [member for member in members if member["name"] == node and member["state"] == MemberState.LEFT]
-    if left and left[0]["role"] != Role.WITNESS:
-        client.ready(node)  # It may have been drained, too.
-    answer = _bring_back(session, node) if left else client.ready(node, alone=alone)
+    answer = session.client().ready(node, alone=alone)
     session.show(answer, answer.data["text"])
-
-
-def _bring_back(session: Session, node: str) -> Answer[Operation]:
-    """Let a node that has left join again. Raises PeerError if its farmd does not take the order."""
-    try:
-        return replace(session, node=node).client().ready(node)
-    except FarmError as error:
-        cause = f"it has left the farm, and cannot be called back: {error.cause}"
-        raise PeerError(f"node {node}", cause, f"Switch {node} on, or run `systemctl restart farmd` there") from error
 
 
 @verb(any_node=True)
@@ -190,7 +169,9 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
             continue
         if me is None:
             return  # The node has left. Its farmd still runs, outside the farm.
-        if (current := DrainProgress(me["name"], me["state"], me["connections"])) != last and not has_begun:
+        current = DrainProgress(me["name"], me["state"], me["connections"])
+        # On its way out the node is in no view for a moment, as a node is that joins.
+        if current != last and not has_begun and current.state != MemberState.JOINING:
             _show(session, current)
         last = current
     cause = "farmd does not say that the node has left, so the node may still serve connections"
@@ -214,9 +195,12 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
     started = time.monotonic()
     first: DrainProgress | None = None
     last: DrainProgress | None = None
-    begun = False
+    begun, answers = False, True
     while True:
-        current = _progress(client, node) or last
+        current = _progress(client, node)
+        if answers and current is None:
+            note("farmctl: farmd does not answer; it may be restarting. The drain goes on, and so does this waiting")
+        current, answers = current or last, current is not None
         if current is not None and current.is_news(last):
             if last is None and not current.done:
                 note("farmctl: Ctrl-C ends this waiting, and not the drain")
@@ -273,8 +257,7 @@ def _progress(client: Client, node: str) -> DrainProgress | None:
     """Where the drain stands, None while farmd does not answer: it may be restarted under a drain."""
     try:
         members = client.status().data["members"]
-    except (DaemonUnreachable, TimedOut) as error:
-        note(f"farmctl: {error}")
+    except (DaemonUnreachable, TimedOut):
         return None
     for member in members:
         if member["name"] == node:

@@ -9,12 +9,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
+from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
-from farmd.base.errors import NotFound, Refused
+from farmd.base.errors import FarmError, NotFound, PeerError, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
+from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.inforce import LocalConfigs
@@ -35,7 +37,7 @@ from farmd.model.answers import (
     ProblemData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import Role
+from farmd.model.nodes import MemberState, Role
 from farmd.model.question import Question
 
 if TYPE_CHECKING:
@@ -59,6 +61,7 @@ class DaemonBackend(ServerBackend):
         filter_: Filter | None,
         problems: list[ProblemData],
         movable: Callable[[], frozenset[str]],
+        nodes: ClusterNodes,
     ) -> None:
         """`movable`: see `ModuleHost`."""
         super().__init__(daemon)
@@ -69,6 +72,7 @@ class DaemonBackend(ServerBackend):
         self._filter = filter_
         self._problems = problems
         self._movable = movable
+        self._nodes = nodes
         self.departure = Departure(engine, config, daemon.tell, movable)
 
     async def status(self) -> FarmStatus:
@@ -94,8 +98,14 @@ class DaemonBackend(ServerBackend):
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
         refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable)
-        if not force:
-            refuse(report)
+        try:
+            if not force:
+                refuse(report)
+        except Refused:
+            if target.id != self._config.me.id:
+                with suppress(FarmError):  # Only the node itself knows which of its modules can move.
+                    return await self._pass_on(target, "drain", {"reason": reason})
+            raise
         why = f": {reason}" if reason else ""
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
@@ -106,10 +116,28 @@ class DaemonBackend(ServerBackend):
         return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """End the drain of `member`. `alone`: it shall serve though most voters are lost."""
-        target = self._serving(member)
+        """End the drain of `member`, and call it back if it has left. `alone`: it shall serve without a majority."""
         if alone:
-            return await self._go_on_alone(target)
+            return await self._go_on_alone(self._serving(member))
+        target, peers = self._config.member(member), (await self._engine.report()).peers
+        if target is None or not any(peer.id == target.id and peer.state is MemberState.LEFT for peer in peers):
+            return await self._end_drain(self._serving(member))
+        if target.role is Role.NODE:
+            await self._end_drain(target)  # It may have been drained, too.
+        try:
+            return await self._pass_on(target, "ready", {})
+        except FarmError as error:
+            cause = f"it has left the farm, and cannot be called back: {error.cause}"
+            step = f"Switch {member} on, or run `systemctl restart farmd` there"
+            raise PeerError(f"node {member}", cause, step) from error
+
+    async def _pass_on(self, target: Member, order: str, body: dict[str, Any]) -> Operation:
+        """Give an order about `target` to its own farmd. Raises FarmError."""
+        path = f"/v1/members/{quote(target.name, safe='')}/{order}"
+        return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
+
+    async def _end_drain(self, target: Member) -> Operation:
+        member = target.name
         if target.id == self._config.me.id:
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})

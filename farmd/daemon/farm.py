@@ -111,7 +111,7 @@ class LocalFarm:
             self._votes = VoteKeeper(config, self._engine, lockout, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         self.backend = DaemonBackend(
-            daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable
+            daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
         )
         self._health: HealthServer | None = None
         for event in configs.missed:

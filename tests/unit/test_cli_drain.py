@@ -8,9 +8,7 @@ import itertools
 import json
 import signal
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -18,7 +16,6 @@ from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
 from farmd.cli.members import _or_keep
 from farmd.cli.session import Session
-from farmd.client import Client
 from farmd.model.answers import FarmStatus
 from tests.unit.fakefarmd import Served, farm_status, line_of, running_farmctl, serving
 
@@ -175,7 +172,7 @@ def test_a_daemon_restart_does_not_end_the_waiting(tmp_path: Path) -> None:
             line_of(draining.stdout)
             line_of(draining.stdout)
             line_of(draining.stderr)
-        assert "farmctl: socket" in line_of(draining.stderr)
+        assert "it may be restarting" in line_of(draining.stderr)
         with serving(tmp_path) as farm:
             farm.backend.current["members"][1]["state"] = "draining"
             output, _ = draining.communicate(timeout=20)
@@ -201,41 +198,6 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
     monkeypatch.setattr("farmd.cli.drain._LEAVE_MORE_S", 30 if has_left else 1)
     assert (ctl(farm, "leave", "--within", "0") == 0) == has_left
     assert ("may still serve" in capsys.readouterr().err) != has_left
-
-
-def test_a_drain_that_is_refused_here_is_given_to_the_node_which_knows_its_modules(
-    farm: Served, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    usual, asked = Session.client, list[str | None]()
-
-    def refuse(*_: object, **_how: object) -> None:
-        raise Refused("drain node2", "no other node would serve group db", "Swap it")
-
-    def client(session: Session) -> Client:
-        asked.append(session.node)
-        made = usual(replace(session, node=None))
-        if session.node is None:
-            monkeypatch.setattr(made, "drain", refuse)
-        return made
-
-    monkeypatch.setattr(Session, "client", client)
-    assert ctl(farm, "drain", "node2", "--no-wait") == 0
-    assert asked == [None, "node2"]
-
-
-@pytest.mark.parametrize(("role", "asked"), [("node", [None, "node2"]), ("witness", ["node2"])])
-def test_ready_calls_a_server_back_that_has_left(monkeypatch: pytest.MonkeyPatch, role: str, asked: list[str]) -> None:
-    ordered: list[str | None] = []
-
-    def client(session: Session) -> MagicMock:
-        made = MagicMock()
-        made.status().data = {"members": [{"name": "node2", "state": "left", "role": role}]}
-        made.ready.side_effect = lambda _: ordered.append(session.node) or MagicMock(data={"text": ""}, warnings=())  # type: ignore[func-returns-value]
-        return made
-
-    monkeypatch.setattr(Session, "client", client)
-    assert run(["ready", "node2"]) == 0
-    assert ordered == asked
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Orders that one node cannot carry out alone. farmd passes them on, so that API and console can give them, too."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from farmd.base.errors import PeerError, Refused
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farmconfig import FarmConfig
+from farmd.daemon.backend import DaemonBackend
+from farmd.model.nodes import MemberState, Role
+from tests.unit.test_daemon_refusals import FARM, ONE, THREE, TWO, seen
+
+_SILENT = PeerError("node2", "it is silent", "Switch it on")
+
+
+def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM) -> tuple[DaemonBackend, AsyncMock]:
+    """node1's backend, whose calls to other nodes go to `call`; and what gets its orders to the engine."""
+    engine = AsyncMock()
+    engine.report.return_value = report
+    return DaemonBackend(
+        MagicMock(), MagicMock(), config, engine, None, [], frozenset, MagicMock(call=call)
+    ), engine.ask
+
+
+def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:
+    call = AsyncMock(return_value=MagicMock(data={"accepted": True, "text": "node2 takes no new clients"}))
+    backend, _ = backend_of(seen({}, drained=frozenset({ONE, THREE})), call)
+    assert asyncio.run(backend.drain("node2", force=False, reason="fan"))["text"] == "node2 takes no new clients"
+    call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"})
+
+    call.side_effect = _SILENT
+    with pytest.raises(Refused, match="no other node"):
+        asyncio.run(backend.drain("node2", force=False, reason=None))
+
+
+@pytest.mark.parametrize("role", [Role.NODE, Role.WITNESS])
+def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
+    config = replace(FARM, members=tuple(replace(one, role=role) if one.id == TWO else one for one in FARM.members))
+    call = AsyncMock()
+    backend, ask = backend_of(seen({TWO: MemberState.LEFT}), call, config)
+    asyncio.run(backend.ready("node2"))
+    call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/ready", {})
+    assert ask.await_count == (role is Role.NODE), "a node may have been drained, too"
+
+    call.side_effect = _SILENT
+    with pytest.raises(PeerError, match="cannot be called back"):
+        asyncio.run(backend.ready("node2"))
