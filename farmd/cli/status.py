@@ -232,7 +232,7 @@ def _headline(answer: Answer[FarmStatus], style: Style) -> str:
     reasons = unhealthy(status)
     verdict = style("healthy", "green") if not reasons else style("NOT HEALTHY", "red") + f": {'; '.join(reasons)}"
     if status["phase"] == "left":
-        return f"{style(answer.node, 'bold')}, out of the farm: {verdict}"
+        return f"{style(answer.node, 'bold')} has left the farm{f': {verdict}' if reasons else ''}"
     if not status["farm"]:
         step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
         return f"{style(answer.node, 'bold')}, in no farm: {verdict}\n   -> {step}"
@@ -289,7 +289,7 @@ def _story(status: FarmStatus, now: str) -> str:
     if not (told := status.get("stories", [])):
         return ""
     text = told[-1]["text"]
-    if not status["problems"]:  # A trouble can end after its story, as when its rule is deleted.
+    if not status["problems"]:  # A trouble can end after its story.
         text = text.partition(" It is not well yet")[0]
     return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
 

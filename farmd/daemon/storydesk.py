@@ -78,6 +78,9 @@ class StoryDesk(Part):
         """Follow the events until cancelled."""
         self._take_up()
         try:
+            for draft in self._book.drafts:  # A rule that was deleted meanwhile has no service that could come back.
+                if draft.awaits.startswith("service.") and not (await self._compose(draft, ask=False))["needs_help"]:
+                    draft.awaits = ""
             await self._follow()
         finally:
             self._put_down()

@@ -265,7 +265,8 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
     text = f"{cause}, so {takers} took {clients} over after {span(waited_ms)}."
     if cut:
-        text += f" {cut} connection{'s' * (cut > 1)} had to be made anew."
+        # The lost nodes counted up to 5 s before their end.
+        text += f" About {cut} connections had to be made anew." if cut > 1 else " 1 connection had to be made anew."
     if knocked:
         text += f" {knocked} new client{'s' * (knocked > 1)} waited up to {span(waited_ms)}."
     return StoryText(cause, text, waited_ms, budget)
@@ -329,8 +330,13 @@ def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> 
     found = {one.data["rule"]: one.data.get("gone_ms", one.at_ms - draft.began_ms) for one in own if one.kind in _FOUND}
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
     moved, waited_ms = _elsewhere(draft, moments, missed.values())
-    is_back = missed.keys() <= found.keys()
-    end = "It is not well yet: see `farmctl status`."
-    if is_back:
-        end = f"It was well again after {span(max(found.values()))}."
-    return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=not is_back)
+    lacking = missed.keys() - found.keys()
+    # `moments_of` gives a group only to rules that the configuration still has.
+    needs_help = any(one.kind in _MISSED and one.data["rule"] in lacking and "group" in one.data for one in own)
+    if needs_help:
+        end = "It is not well yet: see `farmctl status`."
+    elif lacking:
+        end = f"The configuration no longer has {some_of(sorted(lacking))}."
+    else:
+        end = f"It was well again after {span(max(found.values(), default=0))}."
+    return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=needs_help)

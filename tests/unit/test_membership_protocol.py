@@ -22,7 +22,7 @@ from farmd.cluster.protocol.messages import (
 )
 from farmd.cluster.protocol.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.settings import Settings
-from farmd.model.nodes import BootId, NodeId, Role
+from farmd.model.nodes import BootId, MemberState, NodeId, Role
 from farmd.model.view import NO_BALLOT, successor
 from tests.unit.playbook import (
     ALL,
@@ -63,6 +63,12 @@ class TestHeartbeat:
         play.hear(N0, established=7)
         play.hear(N0, established=8, seq=1)
         assert play.node.status(play.now_ns).peers[0].established == 7
+
+    def test_a_peer_whose_first_heartbeat_may_be_on_its_way_has_not_failed(self) -> None:
+        play = Playbook().wait(RESTART_MS).hear(N0).receive(N0, Propose(view(1), False, ()))
+        assert N1 in play.node.status(play.now_ns).view.members
+        assert play.node.status(play.now_ns).peers[1].state is MemberState.UNSEEN
+        assert play.wait(RESTART_MS).node.status(play.now_ns).peers[1].state is MemberState.FAILED
 
     def test_strangers_are_not_heard(self) -> None:
         play = Playbook().wait(50)

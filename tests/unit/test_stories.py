@@ -201,7 +201,7 @@ def test_a_lost_nodes_story_says_what_the_node_itself_tells_later(confession: li
     told = tell(draft, moments)
 
     assert told.text == (
-        f"{why}, so node2 took its clients over after 0.48 s. 121 connections had to be made anew. "
+        f"{why}, so node2 took its clients over after 0.48 s. About 121 connections had to be made anew. "
         "3 new clients waited up to 0.48 s."
     )
     assert [ms for ms, _ in told.budget] == [412, 60, 8]
@@ -232,6 +232,13 @@ def test_a_dead_application_that_is_no_module_says_what_it_served_and_who_served
     assert (told.text, told.needs_help) == (f"{what}It is not well yet: see `farmctl status`.", True)
     told = tell(draft, [*sorted(moments, key=lambda one: one.at_ms), *moments_of("node2", back[1:], NAMES)])
     assert (told.text, told.waited_ms) == (f"{what}It was well again after 19 s.", 11)
+
+
+def test_a_story_stops_asking_for_help_when_its_rule_is_deleted() -> None:
+    book, _ = hear("node2", dead(0, "www"))
+    told = tell(book.drafts[0], moments_of("node2", dead(0, "www"), replace(NAMES, groups={})))
+    assert told.text == "nothing on node2 listened on www. The configuration no longer has www."
+    assert not told.needs_help
 
 
 def test_an_application_that_died_on_all_nodes_was_served_by_none_of_them() -> None:

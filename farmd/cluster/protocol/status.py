@@ -101,7 +101,8 @@ def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
     if peer is not None and not _present(state, now_ns, peer):
         if peer.left:
             return MemberState.LEFT
-        if peer.heard_ns == NEVER_NS and node not in state.view.members:
+        is_early = now_ns - state.adopted_ns <= state.promise_ns  # A healthy peer's first heartbeat may be on its way.
+        if peer.heard_ns == NEVER_NS and (is_early or node not in state.view.members):
             return MemberState.UNSEEN
         if _is_kept(state, now_ns, peer):
             return MemberState.UNHEARD
