@@ -27,6 +27,7 @@ NodeOption = Annotated[
     str | None,
     typer.Option("--node", metavar="NODE|all", help="Ask or order this node, or all nodes  [default: this server]"),
 ]
+_HiddenNode = Annotated[str | None, typer.Option("--node", hidden=True)]
 JsonOption = Annotated[bool, typer.Option("--json", help="Write JSON; a stream has one object a line")]
 ColourOption = Annotated[bool, typer.Option("--no-color", help="No colour  [env: NO_COLOR]")]
 TimeoutOption = Annotated[
@@ -55,6 +56,8 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **VERBS[function]}
     any_node = settings.pop("any_node")
+    if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
+        added = [one.replace(annotation=_HiddenNode) if one.name == "node" else one for one in added]
 
     def run(**arguments: Any) -> None:
         session = arguments.pop("ctx").obj

@@ -207,3 +207,9 @@ def test_sizes(text: str, wanted: int) -> None:
     assert size(text) == wanted
     with pytest.raises(BadRequest):
         size(text + "!")
+
+
+@pytest.mark.parametrize(("order", "is_offered"), [("swap", True), ("start", False)])
+def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], order: str, is_offered: bool) -> None:
+    run(["mirror", order, "--help"])
+    assert ("--node" in capsys.readouterr().out) == is_offered
