@@ -21,7 +21,7 @@ static void add_blocks(struct digest *sum, const struct secret *secret, const un
 
 static int read_all(int fd, uint64_t length, const struct secret *secret, struct digest *sum)
 {
-	AUTO_FREE unsigned char *data = (unsigned char *)bulk_room(IO_SIZE);
+	AUTO_FREE unsigned char *data = (unsigned char *)bulk_alloc(IO_SIZE);
 
 	if (!data)
 		return -1;

@@ -7,6 +7,7 @@ import json
 import re
 import socket
 from ipaddress import IPv4Address
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
@@ -14,6 +15,7 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
 from bench import notice, picture
+from bench.checksum import hash_speed
 from bench.clusterlab import RECIPES, rules
 from bench.jhash import jhash, node_of
 from bench.live import CLIENTS, SOURCE, fixed_sums, packed
@@ -121,3 +123,8 @@ def _result(farmd: float, peer: float, name: str = "peer") -> dict[str, object]:
         name: {"cost_ns": peer, "times_farmd": peer / farmd},
     }
     return {"host": {"cpu": "a CPU", "kernel": "6.1"}, "command": "python", "packets": {"refuse": nodes}}
+
+
+def test_the_checksum_bench_builds_its_program_from_todays_engine(tmp_path: Path) -> None:
+    (tmp_path / "data").write_bytes(bytes(4 << 20))
+    assert hash_speed(tmp_path / "data", 1, mapped=False) > 0
