@@ -30,8 +30,8 @@ from tests.mirror.power import VolatileDisk
 from tests.mirror.servers import DATABASES, Database, end_at_once
 
 KINDS = {
-    "mirrord": "the primary's mirrord; the database lives on for a moment",
-    "engine": "the primary's data path; the database lives on for a moment",
+    "agent": "the primary's agent; the database lives on for a moment",
+    "data path": "the primary's data path; the database lives on for a moment",
     "farmd": "both of them; the database lives on for a moment",
     "receiver": "the secondary's confined worker, and a moment later the primary's node, half of them by power",
     "processes": "all processes of the primary's node",
@@ -187,7 +187,7 @@ class Killing:
 
     def _strike(self, kind: str) -> None:
         """What `KINDS` says of it; afterwards no client and no database runs."""
-        if kind in ("mirrord", "engine", "farmd"):
+        if kind in ("agent", "data path", "farmd"):
             self._strike_part(kind)
         else:
             self._strike_node(kind)
@@ -201,11 +201,11 @@ class Killing:
     def _strike_part(self, kind: str) -> None:
         """Only a part of the primary; clients get errors, and the database what it makes of it."""
         main, *others = self._primary.pids()
-        engine = self._primary.data_path_pid()
-        end_at_once({"mirrord": [main], "engine": [engine], "farmd": [main, *others]}[kind])
+        data_path = self._primary.data_path_pid()
+        end_at_once({"agent": [main], "data path": [data_path], "farmd": [main, *others]}[kind])
         time.sleep(self._dice.uniform(0.0, 0.3))
         self._database.crash()
-        if kind == "engine":
+        if kind == "data path":
             self._primary.wait("told of it", lambda status: status["role"] != "primary")
 
     def _strike_node(self, kind: str) -> None:
@@ -261,7 +261,7 @@ class Killing:
     def _take_over(self) -> None:
         """By the other node; if that one has to refuse, since the primary went on alone, by the primary itself."""
         with self._phase("notice"):
-            if self.kind != "engine":
+            if self.kind != "data path":
                 self._other.wait("alone", lambda status: not status["peer"]["connected"])
         with self._phase("promote"):
             if not self._promote(self._other):

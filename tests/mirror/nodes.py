@@ -334,7 +334,7 @@ class TwoNodes:
         self._disk = disk
         self._witnesses: dict[int, subprocess.Popen[bytes]] = {}
         """By port."""
-        self.base = Path(tempfile.mkdtemp(prefix=f"mirrord-{tag}-", dir=os.environ.get("TMPDIR", "/var/tmp")))
+        self.base = Path(tempfile.mkdtemp(prefix=f"mirror-{tag}-", dir=os.environ.get("TMPDIR", "/var/tmp")))
         self.base.chmod(0o755)
         self.one, self.two = (MirrorNode(number, self.base, tag) for number in (1, 2))
         self.nodes = (self.one, self.two)

@@ -204,17 +204,17 @@ def _never_some_for_long(node: MirrorNode, pid: int) -> None:
         time.sleep(0.05)
 
 
-@pytest.mark.parametrize("who", ["mirrord", "data path", "both"])
+@pytest.mark.parametrize("who", ["agent", "data path", "both"])
 def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> None:
     with TwoNodes("mdk", second="ext4") as nodes:
         one, two = nodes.nodes
         begin(nodes)
         pids = one.pids()
-        engine = one.status()["data_path_pid"]
+        data_path = one.status()["data_path_pid"]
         # Through descriptors: by path, a probe would land below a mount that goes this very moment.
         inside = [os.open(path, os.O_PATH | os.O_DIRECTORY) for path in one.directories]
         assert all(_writable(fd) for fd in inside)
-        chosen = {"mirrord": pids[:1], "data path": [engine], "both": pids}[who]
+        chosen = {"agent": pids[:1], "data path": [data_path], "both": pids}[who]
         for pid in chosen:
             os.kill(pid, signal.SIGKILL)
         end = time.monotonic() + DEADLINE_S

@@ -3,7 +3,8 @@
 
 The heir starts beside its ancestor and loads everything. When it is ready it gets all that it must know
 (`farmd.cluster.protocol.handover`), and its ancestor dies in the same moment. So the node is silent for some
-milliseconds of a lease that goes on. If the heir does not get that far, its ancestor serves on as if nothing had been.
+milliseconds of a lease that goes on. If the heir does not get that far, its ancestor serves on, and
+farmd then lets it leave the farm in order before it starts a new engine.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ ballots carry the boot id of their proposer.
    node that got the promise has adopted this very ballot and so has released. The proposer, with the promises of a
    majority and of all that it hears, sends START with the buckets in which live nodes have connections. A node opens
    what it gained when it has START *and* a lease under the new view.
-7. *Restart.* Close everything at the start; stay silent as a voter for Lp + 50 ms.
+7. *Restart.* Close everything at the start; stay silent as a voter for the longest Lp of any timing, + 50 ms.
 8. *Stall.* After an own stall > L/2 the shell drops what waits in its socket before calling here; a deadline that
    passed meanwhile closes everything before anything else is done.
 9. *Leave.* Propose without me; all answer, so nobody waits; then say goodbye.
