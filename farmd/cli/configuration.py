@@ -91,7 +91,7 @@ def rollback(
     """Undo the last change of the configuration.
 
     A second `farmctl rollback` brings the change back. To go further back, name a REVISION that `farmctl history`
-    shows.
+    shows. The servers and their addresses stay as they are now.
     """
     if revision is None:  # `confirm` makes a revision, too, and changes nothing.
         client = session.client()

@@ -17,6 +17,7 @@ from farmd.cli.session import Session, verb
 if TYPE_CHECKING:
     from farmd.config.farmconfig import FarmConfig
 
+_IF_IT_RUNS = " In a farm that runs, `farmctl apply` does that without a gap."
 _KEY_MODE = 0o600
 
 
@@ -52,7 +53,7 @@ def keygen(
     from farmd.config.keyring import KeyRing
 
     write_new(file, KeyRing.new().render().encode())
-    session.tell("KeyFile", {"path": str(file)}, f"{file}: new key. Copy it to every member, mode 0600.")
+    session.tell("KeyFile", {"path": str(file)}, f"{file}: new key. Copy it to every member, mode 0600.{_IF_IT_RUNS}")
 
 
 def write_new(path: Path, data: bytes) -> None:

@@ -45,6 +45,10 @@ class KeyRing:
         """Read a key file's text. ConfigError with every problem and its line; no problem quotes a secret."""
         return _Parser(str(path)).parse(text)
 
+    def speaks_with(self, other: KeyRing) -> bool:
+        """Whether a node with this ring and a node with `other` can open each other's messages."""
+        return all(self.keys.get(number) == other.keys.get(number) for number in (self.active, other.active))
+
     def render(self) -> str:
         """The text of a key file; `parse(render())` gives an equal ring."""
         lines = [

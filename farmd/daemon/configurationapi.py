@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -25,11 +25,13 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper, MirrorContent
 from farmd.daemon.inforce import check_node_table
 from farmd.daemon.part import ApiPath, Part, PartStatus
+from farmd.daemon.refusals import refuse_dark_weights
 from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext, founding
 from farmd.model.answers import Operation, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
+from farmd.model.view import View
 from farmd.revisions import folder, rekeying
 from farmd.revisions.changelock import overtaken
 from farmd.revisions.files import ClusterFiles, StoredFile, difference, edited, shared, summary
@@ -47,10 +49,21 @@ _MODULE = "/module.toml"
 _LONGEST_CONFIRM_S = 24 * 3600
 
 
+async def _no_view() -> None:
+    return None
+
+
 class ConfigurationApi(Part):
     """Answers people who see or change the configuration, and the other servers."""
 
-    def __init__(self, keeper: ConfigurationKeeper, config: FarmConfig, *, is_in_force: bool) -> None:
+    def __init__(
+        self,
+        keeper: ConfigurationKeeper,
+        config: FarmConfig,
+        *,
+        is_in_force: bool,
+        view: Callable[[], Awaitable[View | None]] = _no_view,
+    ) -> None:
         self.name = "configuration"
         admin = AccessRole.ADMIN
         self.endpoints = (
@@ -67,6 +80,7 @@ class ConfigurationApi(Part):
         self._keeper = keeper
         self._config = config
         self._is_in_force = is_in_force
+        self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
         self._former: list[str] = []
         """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
         self._began_with = keeper.newest().rank
@@ -163,12 +177,12 @@ class ConfigurationApi(Part):
         by = caller if " on " in caller else f"{caller} on {self._config.me.name}"
         alone = body.value("alone", bool, default=False)
         content = MirrorContent(*(body.value(name, str, default="") for name in _CONTENT))
-        changes = ""
+        changes, view = "", await self._view()
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes
-            files, why = self._proposed(body, old)
+            files, why = self._proposed(body, old, view)
             changes = self._changes(old.files, files) if files != old.files else ""
             return files, why
 
@@ -184,7 +198,7 @@ class ConfigurationApi(Part):
         """Check what `_change` would make, and say what it changes."""
         body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on"}, most_bytes=_MOST_BYTES)
         newest = await asyncio.to_thread(self._keeper.basis)
-        files, _ = await asyncio.to_thread(self._proposed, body, newest)
+        files, _ = await asyncio.to_thread(self._proposed, body, newest, await self._view())
         changes = await asyncio.to_thread(self._changes, newest.files, files)
         return _said(newest, "this is what would change", changes) | {"files": edited(newest.files, files)}
 
@@ -212,10 +226,11 @@ class ConfigurationApi(Part):
             text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
         return text
 
-    def _proposed(self, body: Body, newest: Revision) -> tuple[ClusterFiles, str]:
-        """As `_wanted`, but refused if another host has an address that would become a VIP."""
+    def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str]:
+        """As `_wanted`, but refused if no node would serve, or another host has an address that would become a VIP."""
         files, why = self._wanted(body, newest)
         after, before = (folder.check(one, self._keeper.farm_toml) for one in (files, newest.files))
+        refuse_dark_weights(self._config, after, view)
         new = tuple(vip for vip in after.vips if vip not in before.vips)
         found: dict[Address, set[bytes]] = {}
         if new and after.filters:
@@ -247,11 +262,7 @@ class ConfigurationApi(Part):
                 return changed, summary(files, changed) or "nothing is changed"
             case ["revision"]:
                 number = body.value("revision", int)
-                earlier = files.with_those_of(self._keeper.archive.find(number).files)
-                # Keep today's members: a rollback must not add or remove a server.
-                back = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
-                modules = _without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
-                return replace(earlier, farm_toml=back, modules=modules), f"back to revision {number}"
+                return _back_to(number, self._keeper.archive.find(number).files, files)
             case ["confirm"]:
                 return files, f"revision {newest.number} is confirmed"
             case ["remove"]:
@@ -310,6 +321,22 @@ class ConfigurationApi(Part):
         body = await Body.read(request, {"place"})
         newest = await asyncio.to_thread(self._keeper.newest)
         return {"revision": newest.pack() if newest.rank > _rank(body.value("place", list)) else ""}
+
+
+def _back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[ClusterFiles, str]:
+    """The files `old` of revision `number`, with today's members. Refused if only the members differ."""
+    earlier = files.with_those_of(old)
+    # A rollback must not add or remove a server, or look for a replaced server at its old address.
+    text = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
+    modules = _without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
+    back = replace(earlier, farm_toml=text, modules=modules)
+    if back == earlier:
+        return back, f"back to revision {number}"
+    if back == files:
+        cause = "it differs only in servers or their addresses, and a rollback leaves those as they are"
+        step = "Correct an address in farm.toml, and run `farmctl apply`. `farmctl remove NODE` takes a server out"
+        raise Refused(f"revision {number}", cause, step)
+    return back, f"back to revision {number}, but for the servers and their addresses"
 
 
 def _with_module(

@@ -28,6 +28,7 @@ from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
+from farmd.daemon.refusals import refuse_dark_weights
 from farmd.daemon.registers import Registers
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus
@@ -40,7 +41,7 @@ from farmd.host import listeners, reach, setup
 from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
-from farmd.model.view import ConfigId
+from farmd.model.view import ConfigId, View
 
 if TYPE_CHECKING:
     from farmd.metrics.server import MetricsServer
@@ -160,15 +161,27 @@ class LocalFarm:
             return {peer.id: peer.connections or 0 for peer in peers if peer.state not in SILENT}
         return {member.id: 0 for member in self._config.members}
 
-    def check(self, newest: KeyedConfig, there: Mapping[NodeId, int]) -> None:
+    async def view(self) -> View | None:
+        """The view, if the engine answers and the view is one under this daemon's configuration."""
+        with suppress(FarmError):
+            report = await self._engine.report()
+            return report.view if self._engine.goes_by_our_config(report) else None
+        return None
+
+    def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:
         """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
 
-        `there` is `peers` if farm.toml was edited on this server, else empty. Such an edit must not reset this node's
-        connections. It must not drop a live member either, unless `newest` was accepted earlier.
+        `there` and `view` are given if the files were edited on this server. Such an edit must not reset this node's
+        connections, or leave a group unserved. It must not drop a live member, unless `newest` was accepted earlier.
         """
         check_change(self._config, newest.config)
         if there:
             check_node_table(newest.config, self._config)
+            refuse_dark_weights(self._config, newest.config, view)
+        if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
+            cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
+            step = "Run `farmctl apply`, which changes the key on all servers at once"
+            raise Refused(str(newest.config.key_file), cause, step)
         if there.get(self._config.me.id) and fingerprint(newest.config) != fingerprint(self._config):
             cause = "this node would leave the farm and join again, which resets its connections"
             step = (

@@ -9,13 +9,13 @@ at any time. The voters' roll lies beside them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
@@ -26,6 +26,7 @@ from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.host import addresses, interfaces
+from farmd.model.rules import Address
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -100,7 +101,7 @@ def with_interfaces(config: FarmConfig) -> FarmConfig:
 
 
 def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
-    """Raises ConfigError if `edited` names an interface that this server lacks, or names it as another server.
+    """Raises ConfigError if `edited` gives this server an interface or address that it lacks, or another's name.
 
     What `now` says too is no mistake. A farm.toml that was copied from another server has these mistakes.
     """
@@ -116,6 +117,19 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
         wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
+    for error in lacking_addresses(edited, now.me.addresses):
+        raise error
+
+
+def lacking_addresses(config: FarmConfig, known: Collection[Address] = ()) -> list[KernelError]:
+    """An error for each address that `config` gives this server, and that neither it nor `known` has."""
+    step = "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one"
+    there = {*addresses.places(), *known}
+    return [
+        KernelError(f"address {address}", f"{config.me.name} does not have it, so no node could reach it there", step)
+        for address in config.me.addresses
+        if address not in there
+    ]
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:

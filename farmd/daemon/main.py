@@ -30,7 +30,7 @@ from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, reloaded, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, lacking_addresses, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
@@ -159,7 +159,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config)
         keeper.reloaded = reloaded(configs, keeper.archive)
-    daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits))
+    daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
 
 
@@ -216,10 +216,12 @@ def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
 def _examine(config: FarmConfig, keeps_farmd_out: bool = True) -> list[KernelError]:
     """Why this host could not serve with `config`: it lacks an interface or an address, or cannot have a VIP.
 
-    With `keeps_farmd_out`, VIPs are not examined: farmd starts in spite of such a VIP.
+    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults.
     """
     found = [] if keeps_farmd_out else list(setup.obstacles(config).values())
     try:
+        if not keeps_farmd_out:
+            found += lacking_addresses(config)
         if config.me.role is Role.NODE:
             interfaces.facts(interfaces.for_clients(config))
     except KernelError as error:

@@ -74,6 +74,29 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
             )
 
 
+def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -> None:
+    """Refuse the configuration `after` if it gives the weight 0 to the last nodes that serve a group.
+
+    `view` is a view under the configuration `now`. Without one, nothing is refused.
+    """
+    places = {group.name: group.index for group in after.groups if group.name not in after.single}
+    for group in now.groups:
+        if view is None or group.name not in places:
+            continue
+        table, weights = bytearray(view.weights[group.index]), list(view.weights)
+        for node, weight in after.weights[places[group.name]].items():
+            if weight != now.weights[group.index].get(node):  # Otherwise what `farmctl weight` has set stands.
+                table[node] = weight
+        weights[group.index] = bytes(table)
+        serves = [
+            any(one.weight(group.index, node) for node in view.members)
+            for one in (view, replace(view, weights=tuple(weights)))
+        ]
+        if serves == [True, False]:
+            cause = f"with its weights no node would serve group {group.name}, as the others are drained or away"
+            raise Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+
+
 def _step(config: FarmConfig, group: str) -> str:
     if any(module.name == group and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl module show {group}` there"

@@ -28,6 +28,7 @@ from farmd.daemon.part import Part
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
+from farmd.model.view import View
 
 if TYPE_CHECKING:
     from farmd.daemon.farm import LocalFarm
@@ -93,10 +94,14 @@ class Daemon:
         """`reload` for files that were edited on this server: it checks more."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
-        self.reload(None if self.farm is None else await self.farm.peers())
+        self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
 
-    def reload(self, there: Mapping[NodeId, int] | None = None) -> None:
-        """Read the configuration again. `there`: see `LocalFarm.check`.
+    async def view(self) -> View | None:
+        """`LocalFarm.view`; None on a server that is in no farm."""
+        return None if self.farm is None else await self.farm.view()
+
+    def reload(self, there: Mapping[NodeId, int] | None = None, view: View | None = None) -> None:
+        """Read the configuration again. `there` and `view`: see `LocalFarm.check`.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
@@ -112,7 +117,7 @@ class Daemon:
                     raise Refused(
                         str(self._config_path), cause, "To take it out run `farmctl leave`, then move the file away"
                     )
-                self.farm.check(newest, there or {})
+                self.farm.check(newest, there or {}, view)
         except FarmError as error:
             self.tell("config.rejected", str(error))
             raise

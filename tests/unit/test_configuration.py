@@ -28,7 +28,7 @@ from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, ConfigurationKeeper, MirrorContent
-from farmd.daemon.configurationapi import ConfigurationApi
+from farmd.daemon.configurationapi import ConfigurationApi, _back_to
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
 from farmd.model.nodes import BootId, NodeId
@@ -649,6 +649,15 @@ def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monke
     assert [told(ask) for ask in (refuse, refuse, deliver, refuse, refuse)] == [""] * 5
     assert told(refuse).endswith("has other keys than this server")
     assert told(deliver) == ""
+
+
+def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:
+    old = Cluster(tmp_path).files("node0")
+    moved = replace(old, farm_toml=farmtext.with_address(old.farm_toml, "node2", "10.77.0.31"))
+    with pytest.raises(Refused, match="differs only in servers or their addresses"):
+        _back_to(1, old, moved)
+    more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
+    assert _back_to(1, old, more) == (moved, "back to revision 1, but for the servers and their addresses")
 
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:

@@ -14,8 +14,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import ConfigError, Refused
+from farmd.base.errors import ConfigError, KernelError, Refused
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
+from farmd.config.keyring import KeyRing
 from farmd.daemon import main, server
 from farmd.daemon.farm import LocalFarm
 from farmd.daemon.part import Part
@@ -100,7 +101,7 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
 
     farm: Any = object.__new__(LocalFarm)
     farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
-    farm._engine = SimpleNamespace(report=report)
+    farm._engine = SimpleNamespace(goes_by_our_config=lambda _: False, report=report)
     daemon: Any = server.Daemon(known.config.server, path, SimpleNamespace())
     daemon.farm, daemon._go_over = farm, lambda _: asyncio.sleep(0)
     asyncio.run(daemon.reload_edit())
@@ -155,6 +156,33 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
     with pytest.raises(Refused, match="resets its connections"):
         farm.check(elsewhere, {0: 1, 1: 0})
     farm.check(elsewhere, {0: 0, 1: 1})
+
+
+def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    known = KeyedConfig.load(path)
+    farm: Any = object.__new__(LocalFarm)
+    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    path.write_text(path.read_text().replace(f'"{known.config.me.addresses[0]}"', '"10.77.0.31"'))
+    mistyped = KeyedConfig.load(path)
+    with pytest.raises(KernelError, match=r"address 10\.77\.0\.31: node1 does not have it"):
+        farm.check(mistyped, {0: 0})
+    assert "address 10.77.0.31" in [one.subject for one in main._examine(mistyped.config, keeps_farmd_out=False)]
+
+
+def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
+    known = KeyedConfig.load(write_farm(tmp_path, peers=PEERS))
+    farm: Any = object.__new__(LocalFarm)
+    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    strange = KeyedConfig(known.config, KeyRing.new())
+    with pytest.raises(Refused, match="the other nodes still use the old key"):
+        farm.check(strange, {0: 0, 1: 0})
+    farm.check(strange, {0: 0})  # A node that hears nobody may be getting the right key.
+
+    added = replace(known.ring, keys={**known.ring.keys, 9: bytes(32)})
+    for ring in (added, replace(added, active=9), replace(added, keys={9: bytes(32)}, active=9)):
+        farm.check(step := KeyedConfig(known.config, ring), {0: 1, 1: 1})
+        farm._configs.newest = step
 
 
 def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Profile
-from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave
+from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_weights
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -27,6 +27,14 @@ def seen(states: Mapping[NodeId, MemberState], drained: frozenset[NodeId] = froz
     report = farms.report(farms.view(members, drained))
     peers = tuple(replace(peer, state=states.get(peer.id, MemberState.UP)) for peer in report.peers)
     return replace(report, peers=peers)
+
+
+def test_a_configuration_may_not_give_the_last_serving_node_the_weight_0() -> None:
+    after = replace(FARM, weights=tuple({**weights, ONE: 0} for weights in FARM.weights))
+    refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO})))
+    refuse_dark_weights(FARM, after, farms.view(drained=frozenset(farms.NODES)))  # Nobody serves before it, either.
+    with pytest.raises(Refused, match="no node would serve group"):
+        refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO, THREE})))
 
 
 def test_one_of_three_may_go() -> None:
