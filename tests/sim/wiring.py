@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 
 from farmd.cluster.engine.wire import Channel, Dropped, DropReason
 from farmd.cluster.protocol.messages import ClusterMessage
@@ -28,8 +29,8 @@ class Wiring:
                 self._ring, "sim", name, boot, self._everyone, nonce=lambda: self._random.getrandbits(64)
             )
 
-    def seal(self, sender: NodeId, message: ClusterMessage) -> ClusterMessage | bytes:
-        return self._channels[sender].seal(message) if self._real else message
+    def seal(self, sender: NodeId, message: ClusterMessage) -> Sequence[ClusterMessage | bytes]:
+        return self._channels[sender].seal(message) if self._real else [message]
 
     def open(
         self, receiver: NodeId, item: ClusterMessage | bytes, now_ns: int

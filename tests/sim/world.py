@@ -440,9 +440,12 @@ class World:
         return self.random.randrange(1, len(commands))
 
     def _send(self, host: Host, targets: object, message: ClusterMessage) -> None:
+        for item in self.wiring.seal(host.id, message):
+            self._transmit(host, targets, item)
+
+    def _transmit(self, host: Host, targets: object, item: ClusterMessage | bytes) -> None:
         network, rng, now = self.network, self.random, self.now_ns
         low, high = network.delay_ns
-        item = self.wiring.seal(host.id, message)
         for target in targets:  # type: ignore[attr-defined]
             if target == host.id or (host.id, target) in network.cut:
                 continue

@@ -3,15 +3,15 @@
 
 from __future__ import annotations
 
+import socket
 from ipaddress import ip_address
 
 import pytest
-from scapy.layers import inet, inet6
 from scapy.layers.inet import IP, UDP
 from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet
 
-from farmd.cluster.engine import broadcast
+from farmd.cluster.engine import broadcast, transport
 from farmd.cluster.protocol.commands import PeerStatus
 from farmd.cluster.protocol.peers import Peer
 from farmd.host.addresses import interface_of
@@ -21,19 +21,13 @@ from farmd.model.view import NO_BALLOT
 S = 1_000_000_000
 
 
-@pytest.mark.parametrize("size", [0, 1, 1392, 1393, 9001])
+@pytest.mark.parametrize("size", [0, 1, 1201])
 @pytest.mark.parametrize(("source", "destination"), [("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")])
 def test_packets_are_as_the_kernel_would_make_them(source: str, destination: str, size: int) -> None:
     here, there, payload = ip_address(source), ip_address(destination), bytes(range(256)) * 40
     datagram = broadcast.udp(here, there, 4804, 4805, payload[:size])
     kind: type[Packet] = IP if here.version == 4 else IPv6
-    seen = [kind(one) for one in broadcast.packets(here, there, datagram)]
-    assert all(len(one) <= 1500 for one in seen)
-    assert len(seen) == 1 + (8 + size - 1) // 1400
-    if len(seen) > 1:
-        whole = inet.defragment(seen)[0] if here.version == 4 else inet6.defragment6(seen)  # type: ignore[no-untyped-call]
-        seen = [kind(bytes(whole))]
-    (packet,) = seen
+    packet = kind(broadcast.packet(here, there, datagram))
     assert (packet.src, packet.dst, packet[UDP].sport, packet[UDP].dport) == (source, destination, 4804, 4805)
     assert bytes(packet[UDP].payload) == payload[:size]
     checksum = packet[UDP].chksum
@@ -79,3 +73,8 @@ def test_who_is_robbed_for_long_is_named() -> None:
     assert not warned(15, 3), "it is off"
     assert not warned(15, 15, 12), "it was off, and is back"
     assert not warned(17, 17), "it is over"
+
+
+def test_the_engine_ignores_what_icmp_says_of_a_paths_mtu() -> None:
+    with transport._open("127.0.0.1", 0) as own:
+        assert own.getsockopt(socket.IPPROTO_IP, 10) == 5, "IP_MTU_DISCOVER is IP_PMTUDISC_OMIT"

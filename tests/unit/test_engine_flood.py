@@ -139,7 +139,7 @@ async def warnings_after(folder: Path, *, copies: int, strange_before: bool = Fa
             peer.send(b"rubbish")
             await asyncio.sleep(2.2)
             assert ours.counters[DropReason.SHORT] == 1
-        waiting += [theirs.seal(Fetch()) for _ in range(copies)]
+        waiting += [theirs.seal(Fetch())[0] for _ in range(copies)]
         opened(ours, waiting[-1])
         send_more()
         async with asyncio.timeout(30):

@@ -159,7 +159,7 @@ def test_an_engine_that_was_restored_from_a_snapshot_closes_the_filter_and_ends(
         peer = Channel(RING, config.farm, other.id, BootId(22), both)
         meet(peer, later)
         for _ in range(2000):
-            opened(peer, later.seal(Fetch()))
+            opened(peer, later.seal(Fetch())[0])
         told = peer.open(old, SECOND)
         assert isinstance(told, Dropped)
         assert told.reply is not None

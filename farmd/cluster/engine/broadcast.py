@@ -8,10 +8,9 @@ that other host, for eight seconds or more.
 
 from __future__ import annotations
 
-import secrets
 import socket
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -23,9 +22,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.rules import Address
 
 _EVERYBODY = b"\xff" * 6
-_UDP, _FRAGMENT = 17, 44
-_PIECE_BYTES = 1400
-"""Bytes of a datagram in one frame: they fit into any Ethernet, and are a multiple of 8."""
+_UDP = 17
 _CLASS = 0xC0
 """The traffic class that `farmd.cluster.engine.transport` gives all heartbeats."""
 _HOPS = 1
@@ -72,8 +69,7 @@ class BroadcastFrames:
                 self._wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
             own, other = ip_address(source[0]), ip_address(to[0])
             where = (interface_of(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
-            for packet in packets(own, other, udp(own, other, source[1], to[1], datagram)):
-                self._wire.sendto(packet, where)
+            self._wire.sendto(packet(own, other, udp(own, other, source[1], to[1], datagram)), where)
 
     def close(self) -> None:
         """Send no more."""
@@ -89,20 +85,10 @@ def udp(source: Address, destination: Address, port: int, to_port: int, payload:
     return header + checksum.to_bytes(2) + payload
 
 
-def packets(source: Address, destination: Address, content: bytes) -> Iterator[bytes]:
-    """`content`, a UDP datagram, in as many IP packets as it takes."""
-    number = secrets.randbits(16)
-    for at in range(0, len(content), _PIECE_BYTES):
-        piece = content[at : at + _PIECE_BYTES]
-        more = at + len(piece) < len(content)
-        if source.version == 4:
-            place = at // 8 | more << 13
-            head = struct.pack("!BBHHHBB", 0x45, _CLASS, 20 + len(piece), number, place, _HOPS, _UDP)
-            ends = source.packed + destination.packed
-            yield head + internet_checksum(head + b"\0\0" + ends).to_bytes(2) + ends + piece
-        else:
-            is_whole = len(piece) == len(content)
-            extra = b"" if is_whole else struct.pack("!BBHI", _UDP, 0, at | more, number)
-            following = _UDP if is_whole else _FRAGMENT
-            head = struct.pack("!IHBB", 6 << 28 | _CLASS << 20, len(extra) + len(piece), following, _HOPS)
-            yield head + source.packed + destination.packed + extra + piece
+def packet(source: Address, destination: Address, content: bytes) -> bytes:
+    """`content`, a UDP datagram, behind an IP header."""
+    ends = source.packed + destination.packed
+    if source.version == 6:
+        return struct.pack("!IHBB", 6 << 28 | _CLASS << 20, len(content), _UDP, _HOPS) + ends + content
+    head = struct.pack("!BBHHHBB", 0x45, _CLASS, 20 + len(content), 0, 0, _HOPS, _UDP)
+    return head + internet_checksum(head + b"\0\0" + ends).to_bytes(2) + ends + content

@@ -269,7 +269,8 @@ class Engine:
         self._server.publish({"type": event.type, "text": event.text, "data": dict(event.data)})
 
     def _send(self, message: ClusterMessage, to: NodeId | None, astray: frozenset[NodeId] | None = None) -> None:
-        self._transport.send(self._channel.seal(message), to, astray)
+        for datagram in self._channel.seal(message):
+            self._transport.send(datagram, to, astray)
 
     def _write_tables(self, config_id: ConfigId) -> None:
         config = self._configs[config_id]

@@ -29,6 +29,7 @@ _DSCP_CS6 = 0xC0
 """Network control (RFC 2474): switches that know priorities let heartbeats pass before the flood."""
 _SO_PRIORITY = 6
 _IP_FREEBIND, _IPV6_FREEBIND = 15, 78
+_IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT = 10, 5
 """From linux/in.h and linux/in6.h; Python does not name them."""
 _BACKLOG_LIMIT = 10_000
 """Datagrams thrown away at most after a stall, so that a flood cannot keep us from ever starting again."""
@@ -196,6 +197,8 @@ def _open(address: str, port: int) -> socket.socket:
         else:
             own.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
             own.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, _DSCP_CS6)
+            # Ignore ICMP's "fragmentation needed". A forged one would make us send fragments, which anybody can block.
+            own.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT)
         own.bind((address, port))
     except OSError as error:
         own.close()

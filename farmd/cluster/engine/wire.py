@@ -15,6 +15,10 @@ members' datagrams by the numbers that come next, also if the attacker sees each
 after it has answered a challenge: we send it a fresh nonce, and it sends the nonce back. That costs one round trip at a
 start and stops the replay of whole old sessions. Whoever holds a key of the ring can speak for any node.
 
+A long message travels in *pieces*, because anybody can fill the memory in which a kernel joins IP fragments. All pieces
+have the message's sequence number. Each has its own number (from 1) and the count of pieces behind the header, and its
+own number instead of the nonce's 4 zero bytes.
+
 A server that is restored from a snapshot with its memory repeats old sequence numbers. A peer that notices this tells
 it so, once a second. The restored engine ends, and the next one is a new incarnation.
 """
@@ -43,6 +47,9 @@ MAGIC = b"FMD\x01"
 HEADER = struct.Struct(">4sBBHIQQ")
 TAG_BYTES = 16
 MAX_DATAGRAM = 65_507
+PIECE_BYTES = 1150
+"""A datagram with this much of a message fits into the smallest MTU of IPv6."""
+_PIECE = struct.Struct(">HH")
 CHALLENGE_LIFE_NS = 2_000_000_000
 _CHALLENGE = struct.Struct(">HQQ")
 _MOST_CIPHERS = 512
@@ -69,6 +76,7 @@ class Frame(IntEnum):
     ANSWER = 3
     PAST = 4
     """For (node, boot id): you have reached this sequence number. If yours is lower, you were restored."""
+    PIECE = 5
 
 
 class DropReason(StrEnum):
@@ -89,6 +97,8 @@ class DropReason(StrEnum):
     """Not a message: a peer asks us to prove that we are alive."""
     ANSWER = "answer"
     """Not a message: a peer has proved it."""
+    PIECE = "piece"
+    """Not a message yet: more pieces of it must come. This is not counted."""
     MISNUMBERED = "misnumbered"
     """Authentic, but the number in it belongs to a member with another address."""
     OVERTAKEN = "overtaken"
@@ -127,6 +137,20 @@ class _Cipher:
         """The highest number that was received under these keys."""
         self.copies = 0
         """How often that came."""
+        self._pieces: dict[int, bytes] = {}
+        self._pieces_seq = 0
+
+    def join(self, seq: int, number: int, count: int, piece: bytes) -> bytes:
+        """Keep a piece of the message `seq`. Returns the message if it is complete now, else b""."""
+        if seq < self._pieces_seq:
+            return b""
+        if seq > self._pieces_seq:
+            self._pieces, self._pieces_seq = {}, seq
+        self._pieces[number] = piece
+        if len(self._pieces) < count:
+            return b""
+        pieces, self._pieces = self._pieces, {}
+        return b"".join(pieces[number] for number in sorted(pieces))
 
     def after(self, seq: int) -> int:
         """The sequence number that follows `seq`."""
@@ -212,9 +236,16 @@ class Channel:
         self._sealer = self._derive(ring.active, self._me, self._boot)
         self._ciphers.clear()
 
-    def seal(self, message: ClusterMessage) -> bytes:
-        """`message` as a datagram, which may go to any number of peers over any number of networks."""
-        return self._seal(Frame.MESSAGE, encode(message))
+    def seal(self, message: ClusterMessage) -> list[bytes]:
+        """`message` as datagrams, which may go to any number of peers over any number of networks."""
+        body = encode(message)
+        if len(body) <= PIECE_BYTES:
+            return [self._seal(Frame.MESSAGE, body)]
+        header, starts = self._next_header(Frame.PIECE), range(0, len(body), PIECE_BYTES)
+        return [
+            self._encrypt(header + _PIECE.pack(number, len(starts)), body[at : at + PIECE_BYTES], number)
+            for number, at in enumerate(starts, start=1)
+        ]
 
     def open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None = None) -> Opened | Dropped:
         """What a received datagram says. Never raises, whatever the bytes.
@@ -222,14 +253,19 @@ class Channel:
         `at_source`: the members whose address it came from; only they are believed. None: any is.
         """
         result = self._open(datagram, now_ns, at_source)
-        if isinstance(result, Dropped):
+        if isinstance(result, Dropped) and result.reason is not DropReason.PIECE:
             self.counters[result.reason] += 1
         return result
 
     def _seal(self, frame: Frame, body: bytes) -> bytes:
+        return self._encrypt(self._next_header(frame), body)
+
+    def _next_header(self, frame: Frame) -> bytes:
         self._seq = self._sealer.after(self._seq)
-        header = HEADER.pack(MAGIC, self._ring.active, frame, self._me, self._cluster, self._boot, self._seq)
-        return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq), body, header)
+        return HEADER.pack(MAGIC, self._ring.active, frame, self._me, self._cluster, self._boot, self._seq)
+
+    def _encrypt(self, header: bytes, body: bytes, piece: int = 0) -> bytes:
+        return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
 
     def _open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None) -> Opened | Dropped:
         if not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
@@ -253,6 +289,8 @@ class Channel:
             return Dropped(DropReason.FORGED)
         if sender == self._me or (at_source is not None and sender not in at_source):
             return Dropped(DropReason.MISNUMBERED)
+        if frame == Frame.PIECE and not body:
+            return Dropped(DropReason.PIECE)
         if session is not None and session.boot == boot:
             session.seq = seq
         return self._dispatch(Frame(frame), sender, boot, seq, body, now_ns)
@@ -324,19 +362,24 @@ class Channel:
         return bool((node, boot) == (self._me, self._boot) and seq > self._seq)
 
     def _decrypt(self, key_id: int, sender: NodeId, boot: BootId, seq: int, datagram: bytes) -> bytes | None:
+        """The body; None if the datagram is not authentic; b"" if it is a piece of a message that is incomplete."""
         key = (key_id, sender, boot)
         known = self._ciphers.get(key)
         cipher = known or self._derive(*key)
-        header = datagram[: HEADER.size]
+        is_piece = HEADER.unpack_from(datagram)[2] == Frame.PIECE
+        number, count = _PIECE.unpack_from(datagram, HEADER.size) if is_piece else (0, 0)
+        size = HEADER.size + is_piece * _PIECE.size
         try:
-            body = cipher.aead.decrypt(_gcm_nonce(seq), datagram[HEADER.size :], header)
+            body = cipher.aead.decrypt(_gcm_nonce(seq, number), datagram[size:], datagram[:size])
         except InvalidTag:
             return None
         # Only what decrypted is kept, so that forged boot ids cannot fill the cache.
-        cipher.copies = cipher.copies + 1 if seq == cipher.seq else 1
-        cipher.seq = max(cipher.seq, seq)
         if known is None and len(self._ciphers) < _MOST_CIPHERS:
             self._ciphers[key] = cipher
+        if is_piece and not (body := cipher.join(seq, number, count, body)):
+            return b""  # `cipher.seq` stays, so that `expected` still names the other pieces.
+        cipher.copies = cipher.copies + 1 if seq == cipher.seq else 1
+        cipher.seq = max(cipher.seq, seq)
         return body
 
     def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> _Cipher:
@@ -345,5 +388,5 @@ class Channel:
         return _Cipher(derived.derive(self._ring.keys[key_id]))
 
 
-def _gcm_nonce(seq: int) -> bytes:
-    return struct.pack(">IQ", 0, seq)
+def _gcm_nonce(seq: int, piece: int) -> bytes:
+    return struct.pack(">IQ", piece, seq)
