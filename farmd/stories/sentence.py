@@ -297,7 +297,7 @@ _CONFESSIONS = {
     "engine.hangs": "the membership engine of {} hung",
     "engine.lost": "the membership engine of {} ended",
     "engine.stalled": "{} was frozen for a while",  # A new engine reports this, too, if its start was slow.
-    "lease.lost": "{} ran on, but its network was cut",
+    "lease.lost": "{} ran on, but lost contact with the others",  # By its network, or by another farm.key.
     "engine.started": "farmd and its engine were ended on {}",
 }
 """The first of these kinds that a node reports gives the cause."""

@@ -441,14 +441,14 @@ FAULTS = (
     Fault("the server stands still for 3 s", "node2 was frozen", lambda w: w.freeze(3), about=NODE),
     Fault(
         "its cable is pulled",
-        "node2 ran on, but its network was cut|clients could not reach",
+        "node2 ran on, but lost contact with the others|clients could not reach",
         lambda w: w.lab.link_down(NODE),
         lambda w: w.lab.link_up(NODE),
         NODE,
     ),
     Fault(
         "the switch cuts it off",
-        "node2 ran on, but its network was cut",
+        "node2 ran on, but lost contact with the others",
         lambda w: w.lab.split([["node1"], [NODE]]),
         lambda w: w.lab.heal(),
         NODE,
@@ -462,7 +462,7 @@ FAULTS = (
     ),
     Fault(
         "a firewall drops heartbeats",
-        "node2 ran on, but its network was cut",
+        "node2 ran on, but lost contact with the others",
         *_dropped("input", "udp dport 4804"),
         NODE,
     ),

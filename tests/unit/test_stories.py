@@ -186,7 +186,7 @@ def lost(*numbers: int, cut: int = 0) -> list[EventData]:
         ([], "node1 fell silent"),
         ([event(5, 9000, "engine.started"), event(6, 9000, "x")], "farmd and its engine were ended on node1"),
         ([event(5, 1500, "engine.stalled")], "node1 was frozen for a while"),
-        ([event(5, 900, "lease.lost")], "node1 ran on, but its network was cut"),
+        ([event(5, 900, "lease.lost")], "node1 ran on, but lost contact with the others"),
         ([event(5, 1500, "server.started"), event(6, 1900, "engine.started")], "node1 lost power or was rebooted"),
         ([event(5, 1500, "server.young"), event(6, 1900, "engine.started")], "node1 lost power or was rebooted"),
     ],
