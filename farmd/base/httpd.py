@@ -11,6 +11,7 @@ import contextlib
 import errno
 import fcntl
 import json
+import logging
 import os
 import socket
 import ssl
@@ -88,6 +89,7 @@ class HttpServer:
             log_level="error",  # Strangers must not be able to fill the log.
         )
         self._config.load()
+        logging.getLogger("uvicorn.error").addFilter(_is_no_cut)
 
     async def start(self) -> None:
         """Begin to answer. The caller still has to close the listening socket."""
@@ -117,6 +119,11 @@ class HttpServer:
             ssl=self._tls,
             ssl_handshake_timeout=_HANDSHAKE_S if self._tls else None,
         )
+
+
+def _is_no_cut(record: logging.LogRecord) -> bool:
+    """uvicorn logs a request that `stop` cuts as if the application had failed."""
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
 
 
 class _Connection(H11Protocol):

@@ -166,7 +166,7 @@ def test_serving_ends_soon_even_with_a_long_poll_open_and_leaves_no_socket(tmp_p
     assert not farm.path.exists()
 
 
-def test_a_long_poll_that_nobody_ends_is_cut_after_the_grace(tmp_path: Path) -> None:
+def test_a_long_poll_that_nobody_ends_is_cut_after_the_grace(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> float:
         stop = asyncio.Event()
         task = asyncio.create_task(httpd.serve(build(FakeFarmd(tmp_path)), tmp_path / "api.sock", stop))
@@ -182,6 +182,7 @@ def test_a_long_poll_that_nobody_ends_is_cut_after_the_grace(tmp_path: Path) -> 
         return time.monotonic() - started
 
     assert asyncio.run(scenario()) < 5
+    assert not caplog.text, "that is no failure"
 
 
 def test_a_user_of_this_server_does_not_get_all_descriptors_of_farmd(
