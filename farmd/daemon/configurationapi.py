@@ -129,7 +129,8 @@ class ConfigurationApi(Part):
         # Only the daemon that starts after a change knows whether that change is in force.
         is_in_force = newest.rank == self._began_with and self._is_in_force
         files = (await asyncio.to_thread(self._keeper.basis)).files
-        known = {"revision": newest.summary(), "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        about = await asyncio.to_thread(self._keeper.archive.summary, newest)
+        known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(_MODULE)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
@@ -152,15 +153,15 @@ class ConfigurationApi(Part):
         return roll is None or read_roll(roll).voters <= self._config.voters
 
     async def _all(self, _: Request) -> Mapping[str, Any]:
-        known = await asyncio.to_thread(self._keeper.archive.all)
-        return {"revisions": [one.revision.summary() for one in known]}
+        archive = self._keeper.archive
+        return {"revisions": await asyncio.to_thread(lambda: [archive.summary(one.revision) for one in archive.all()])}
 
     async def _one(self, request: Request) -> Mapping[str, Any]:
         known = await asyncio.to_thread(self._keeper.archive.all)
         one = await asyncio.to_thread(self._keeper.archive.find, request.path_params["number"])
         before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
         return {
-            "revision": one.summary(),
+            "revision": await asyncio.to_thread(self._keeper.archive.summary, one),
             "farm_toml": one.files.farm_toml,
             "difference": difference(before, one.files),
         }

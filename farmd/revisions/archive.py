@@ -7,8 +7,11 @@ import json
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
+from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import NotFound
 from farmd.revisions.files import ClusterFiles
@@ -52,6 +55,12 @@ class RevisionArchive:
             if one.revision.number == number:
                 return one.revision
         raise NotFound(f"revision {number}", "this server does not have that revision", "See `farmctl history`")
+
+    def summary(self, revision: Revision) -> dict[str, Any]:
+        """`Revision.summary`. An undo shows when this server took it: its own `made_at` serves only its rank."""
+        known = self._read(self._path(revision).name) if revision.is_undo else []
+        when = {"made_at": utc_text(datetime.fromtimestamp(known[0].since_s, UTC))} if known else {}
+        return revision.summary() | when
 
     def add(self, revision: Revision) -> None:
         """Keep it: it is the newest. Durable when this returns. Raises OSError."""

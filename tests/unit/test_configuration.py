@@ -138,6 +138,10 @@ class Cluster:
             await keeper.catch_up([one for one in config.members if one != config.me])
 
 
+def api_of(keeper: ConfigurationKeeper) -> ConfigurationApi:
+    return ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+
+
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
@@ -410,6 +414,10 @@ def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
 
     assert [cluster.files(node) for node in cluster.keepers] == [before] * 3
     assert len({one.newest().rank for one in cluster.keepers.values()}) == 1
+    request: Any = None
+    *_, applied, undone = asyncio.run(api_of(keeper)._all(request))["revisions"]
+    assert applied["made_at"] == keeper.newest().made_at
+    assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
 
 
 def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -586,7 +594,7 @@ def test_two_releases_give_one_file_the_same_number() -> None:
 def test_one_call_makes_one_change(tmp_path: Path) -> None:
     """The second one would be forgotten, and the answer would say that all is well."""
     keeper = Cluster(tmp_path, 2).keepers["node0"]
-    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+    api = api_of(keeper)
 
     with pytest.raises(BadRequest, match="remove and keys: these are several changes"):
         api._wanted(Body({"remove": "node1", "keys": "add", "confirm": False}), keeper.newest())
@@ -614,7 +622,7 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
 def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster: Cluster) -> None:
     """It makes a certificate for that address some moments after the others ask it there."""
     keeper = cluster.keepers["node0"]
-    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+    api = api_of(keeper)
     deliver, wrong = keeper.ask, ssl.SSLCertVerificationError()
     wrong.verify_code = 64
 
@@ -662,7 +670,7 @@ def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> N
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path).keepers["node0"]
-    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+    api = api_of(keeper)
     keeper.farm_toml.write_text(keeper.farm_toml.read_text() + 'interfaces = ["eth99"]\n')
     with pytest.raises(ConfigError, match='no interface "eth99"'):
         api._wanted(Body({}), keeper.newest())
@@ -670,7 +678,7 @@ def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None
 
 def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path).keepers["node0"]
-    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True)
+    api = api_of(keeper)
     group = '[[group]]\nname = "slow"\nweights = { node1 = 50, node2 = 10 }\n'
     shop, data = b"[weights]\nnode1 = 5\n", b'mode = "mirror"\nnodes = ["node0", "node2"]\ndirectories = ["/srv"]\n'
     modules = {"shop/module.toml": StoredFile(MODULE + shop), "db/module.toml": StoredFile(data)}
@@ -751,7 +759,7 @@ def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, m
     cluster = Cluster(tmp_path, 4)
     asyncio.run(cluster.catch_up())
     first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))
-    apis = [ConfigurationApi(keeper, keeper.here()[0], is_in_force=True) for keeper in (first, full, removed)]
+    apis = [api_of(keeper) for keeper in (first, full, removed)]
     fill_disk(monkeypatch, full)
     files, why = apis[0]._wanted(Body({"remove": "node3"}), first.newest())
     with pytest.raises(PeerError, match=r"only 2 of 4 .* on node1 it cannot be written"):
