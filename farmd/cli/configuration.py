@@ -4,7 +4,10 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -24,6 +27,7 @@ _CHECK_S = 60.0
 """Every server checks the files before any server takes them."""
 _IN_FORCE_S = 60.0
 _VOTERS_S = 30.0
+_PROGRESS_S = 10.0
 
 FileArgument = Annotated[
     Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this server's own]")
@@ -124,9 +128,26 @@ def patient_client(session: Session) -> Client:
     return replace(session, timeout_s=max(session.timeout_s, _CHECK_S)).client()
 
 
+@contextmanager
+def _progress(what: str) -> Iterator[None]:
+    """While the body runs, say now and then what it waits for."""
+    ended, began_s = threading.Event(), time.monotonic()
+
+    def tell() -> None:
+        while not ended.wait(_PROGRESS_S):
+            note(f"waiting for {what} ({time.monotonic() - began_s:.0f} s)")
+
+    threading.Thread(target=tell, daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()
+
+
 def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     """Make the next revision, wait until it is in force here, and say so. Its number."""
-    answer = patient_client(session).change_configuration(**wanted)
+    with _progress("the servers to agree"):
+        answer = patient_client(session).change_configuration(**wanted)
     if not session.json and not is_quiet:
         warn(answer.warnings)
         if answer.data["difference"]:
@@ -157,7 +178,9 @@ def wait_in_force(session: Session, made: int) -> None:
         now = session.client().configuration().data
         return bool(now["is_in_force"] or now["revision"]["number"] != made)
 
-    if not wait_until(is_settled, _IN_FORCE_S):
+    with _progress(f"revision {made} to come into force"):
+        is_late = not wait_until(is_settled, _IN_FORCE_S)
+    if is_late:
         raise not_in_force(session, "the configuration", f"revision {made} is not in force after {_IN_FORCE_S:.0f} s")
 
 
@@ -187,7 +210,8 @@ def wait_for_voters(session: Session, done: str, most_s: float = math.inf) -> No
         waiting = session.client().status().data.get("voter_change")
         return waiting is None or waiting["severity"] != "error"
 
-    is_late = not wait_until(has_ended, min(_VOTERS_S, most_s))
+    with _progress("the voters of farm.toml to come into force"):
+        is_late = not wait_until(has_ended, min(_VOTERS_S, most_s))
     if waiting is not None and is_late:
         raise TimedOut("the cluster", f"{done}, but {waiting['text']}", waiting["next_step"])
     if waiting is not None:

@@ -132,7 +132,7 @@ class ClusterAdmission(Part):
                     text = farmtext.with_delivery(text, delivery)
                 return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"
 
-            made = (await self._keeper.change(make, config.me.name, alone=invited.alone)).new
+            made = (await self._keeper.change(make, config.me.name, alone=invited.alone, is_join=True)).new
             self._write({each: until for each, until in self._read().items() if each != invitation})
         return {"farm": config.farm, "name": new.name, "revision": made.pack()}
 

@@ -22,16 +22,17 @@ from typing import Any, NamedTuple
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import replace_file
-from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut, error_of, writing
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of, writing
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import check_members, check_roll
+from farmd.daemon.inforce import check_content, check_members, check_newcomers, check_roll
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
 from farmd.model.nodes import NodeId
+from farmd.model.view import Voters
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -141,11 +142,19 @@ class ConfigurationKeeper:
     # -- orders of people -----------------------------------------------------------------------------------------
 
     async def change(
-        self, make: MakeFiles, by: str, *, alone: bool = False, confirm_s: int = 0, content: MirrorContent = NO_CONTENT
+        self,
+        make: MakeFiles,
+        by: str,
+        *,
+        alone: bool = False,
+        is_join: bool = False,
+        confirm_s: int = 0,
+        content: MirrorContent = NO_CONTENT,
     ) -> Changed:
         """Make the next revision on all servers. `make` derives its files from `basis`.
 
         Refused if another server has something newer, or without a majority unless `alone`.
+        `is_join`: the new member has just called, so it exists.
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
@@ -167,16 +176,11 @@ class ConfigurationKeeper:
             if not alone:
                 check_members(before, after)
                 await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
-            agreed = await self._get_locks(asked, after.me.id, old, new)
             try:
-                for _ in range(0 if alone else _TRIES):
-                    if has_majority(before.voters, agreed):
-                        break
-                    await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
-                    away = [member for member in asked if member.id not in agreed]
-                    agreed |= await self._get_locks(away, after.me.id, old, new)
-                check_majority(before.voters, agreed, alone)
-                _check_content(after, agreed, content)
+                agreed = await self._get_majority(asked, before.voters, after.me.id, old, new, alone)
+                if not (alone or is_join):
+                    check_newcomers(before, after, agreed)
+                check_content(after, agreed, *content)
                 others = [member for member in asked if member.id in agreed and member.id != after.me.id]
                 failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
                 took = {member.id for member, why in zip(others, failed, strict=True) if not why}
@@ -308,6 +312,18 @@ class ConfigurationKeeper:
 
     # -- how it is done -------------------------------------------------------------------------------------------
 
+    async def _get_majority(
+        self, asked: Sequence[Member], voters: Voters, me: NodeId, old: Revision, new: Revision, alone: bool
+    ) -> set[NodeId]:
+        agreed = await self._get_locks(asked, me, old, new)
+        for _ in range(0 if alone else _TRIES):
+            if has_majority(voters, agreed):
+                break
+            await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
+            agreed |= await self._get_locks([one for one in asked if one.id not in agreed], me, old, new)
+        check_majority(voters, agreed, alone)
+        return agreed
+
     async def _get_locks(self, members: Sequence[Member], me: NodeId, old: Revision, new: Revision) -> set[NodeId]:
         """Get the lock from `members`, and return the servers that granted it.
 
@@ -326,15 +342,11 @@ class ConfigurationKeeper:
                 agreed.add(member.id)
 
         waiting = sorted(members, key=lambda member: member.id)
-        try:
-            while waiting and not agreed:
-                await ask(waiting.pop(0))
-            for answer in await asyncio.gather(*map(ask, waiting), return_exceptions=True):
-                if isinstance(answer, BaseException):
-                    raise answer
-        except FarmError:
-            await self._release_locks(members, new)
-            raise
+        while waiting and not agreed:
+            await ask(waiting.pop(0))
+        for answer in await asyncio.gather(*map(ask, waiting), return_exceptions=True):
+            if isinstance(answer, BaseException):
+                raise answer
         return agreed
 
     async def _ask_for_lock(self, member: Member, question: Mapping[str, Any]) -> None:
@@ -402,16 +414,6 @@ class ConfigurationKeeper:
         self._lock.release(new.rank)
         text = f"revision {new.number} of the configuration, by {new.made_by}: {new.why}"
         self._tell("configuration.changed", text, {"revision": new.number, "by": new.made_by})
-
-
-def _check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
-    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
-    module, node = content
-    pair = next((one.pair for one in after.modules if one.name == module), None)
-    if module and (pair is None or node not in pair.nodes):
-        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
-    if module and not any(member.name == node and member.id in agreed for member in after.members):
-        raise Refused(f"module {module}", f"{node} has its data and does not answer", "Try again when it does")
 
 
 def _revision_zero(files: ClusterFiles) -> Revision:

@@ -106,7 +106,7 @@ class ConfigurationApi(Part):
             step = f'Write name = "{name}" below [node] in its farm.toml, and restart farmd there'
             problems.append(ProblemData(severity="error", text=text, next_step=step))
         if self._former:
-            text = f"{' and '.join(self._former)} left the cluster, and still knows its keys"
+            text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
             problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
         left_s = await asyncio.to_thread(self._keeper.confirm_left_s)
         if left_s is None:

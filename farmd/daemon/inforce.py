@@ -15,9 +15,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import BadRequest, FarmError, KernelError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
+from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.protocol.binary import read_roll
@@ -26,6 +27,7 @@ from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.host import addresses, interfaces
+from farmd.model.nodes import NodeId
 from farmd.model.rules import Address
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
@@ -137,8 +139,11 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
-        cause = f"without {' and '.join(gone)} too few voters are left: a majority of them must agree to the change"
-        step = "Take one server after the other out with `farmctl remove`; add --alone if they are gone for good"
+        cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
+        step = (
+            "Take servers that run out one after the other, with `farmctl remove`. "
+            "For servers that are gone for good or never existed, give this same order with --alone"
+        )
         raise Refused("this change", cause, step)
 
 
@@ -149,8 +154,29 @@ def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> Non
         gone = [member.name for member in before.members if member.id in roll.voters - stay]
         # A removed server never gets the new files. If it alone could change the view, they would never be in force.
         if gone and not roll.quorum(stay):
-            cause = f"an earlier change of the voters has not ended, so the farm still needs {' and '.join(gone)}"
+            cause = f"an earlier change of the voters has not ended, so the farm still needs {listed(gone)}"
             raise Refused("this change", cause, "Try again when `farmctl status` shows the voters of farm.toml")
+
+
+def check_newcomers(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
+    """Refused if the servers that agreed are no majority of the new voters: they could not take the change back."""
+    new = [member.name for member in after.members if member.id in after.voters - before.voters]
+    if new and not has_majority(after.voters, agreed):
+        cause = f"with {listed(new)}, the servers that answer now are no majority of the {len(after.voters)} voters"
+        step = (
+            "Take the new [[member]] tables out of farm.toml, and add each server with `farmctl invite`. "
+            "If you set the new servers up by hand, add --alone"
+        )
+        raise Refused("this change", cause, step)
+
+
+def check_content(after: FarmConfig, agreed: Collection[NodeId], module: str, node: str) -> None:
+    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
+    pair = next((one.pair for one in after.modules if one.name == module), None)
+    if module and (pair is None or node not in pair.nodes):
+        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
+    if module and not any(member.name == node and member.id in agreed for member in after.members):
+        raise Refused(f"module {module}", f"{node} has its data and does not answer", "Try again when it does")
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:

@@ -72,7 +72,10 @@ def check_majority(voters: Voters, agreed: Collection[NodeId], alone: bool) -> N
         return
     here = len(voters & set(agreed))
     cause = f"only {here} of {len(voters)} voters can be reached, and the others may be changing it too"
-    step = "Bring them back; or add --alone: if both sides change it, the later change wins everywhere"
+    step = (
+        "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. "
+        "If farm.toml names servers that never existed, delete them there and run `farmctl apply --alone`"
+    )
     raise Refused("the configuration", cause, step)
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
@@ -257,3 +258,23 @@ def test_a_new_server_of_any_name_becomes_the_old_one_whose_address_it_has(
     monkeypatch.setattr(RevisionArchive, "add", lambda *_: None)
     backup.restore(Session(tmp_path), tmp_path / "saved")
     assert farmfile.load(folder / "farm.toml").me.name == "old2"
+
+
+def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    has_said = threading.Event()
+
+    def note(text: str) -> None:
+        said.append(text)
+        has_said.set()
+
+    def refuse_late(**_: object) -> None:
+        has_said.wait(10)
+        raise Refused("the configuration", "too few voters can be reached", "Bring them back")
+
+    monkeypatch.setattr(configuration, "_PROGRESS_S", 0.01)
+    monkeypatch.setattr(configuration, "note", note)
+    monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
+    with pytest.raises(Refused):
+        configuration.rollback(Session.from_environment(), 1)
+    assert said[0].startswith("waiting for the servers to agree (")

@@ -771,3 +771,35 @@ def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, m
     said = [asyncio.run(api._current(request)) for api in apis]
     assert said[0]["former"] == ["node3"]
     assert [one["why_behind"] for one in said] == ["", "it cannot be written: No space left on device", ""]
+
+
+def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_names_a_way_out(
+    cluster: Cluster,
+) -> None:
+    def apply(count: int, **how: Any) -> None:
+        files = replace(cluster.files("node0"), farm_toml=FARM_TOML + members(count))
+        asyncio.run(cluster.change("node0", files, "ops", "a test", **how))
+
+    cluster.away = {"node3", "node4", "node5"}
+    with pytest.raises(Refused, match=r"with node3, node4 and node5, .* no majority of the 6 .*`farmctl invite`"):
+        apply(6)
+    apply(5)
+    apply(6, alone=True)
+    with pytest.raises(Refused, match=r"only 3 of 6 .* never existed, .* `farmctl apply --alone`"):
+        apply(5)
+    with pytest.raises(Refused, match="never existed, give this same order with --alone"):
+        apply(3)
+    apply(3, alone=True)
+
+    api = api_of(cluster.keepers["node0"])
+    api._former = api._find_former()
+    (problem,) = asyncio.run(api.show()).problems
+    assert problem["text"].endswith("has node3, node4 and node5, which may still know the cluster's keys")
+
+
+def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new = Newcomer(Cluster(tmp_path, 1), tmp_path, monkeypatch)
+    asyncio.run(new.join())
+    assert len(new.keeper.here()[0].voters) == 2
