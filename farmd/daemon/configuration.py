@@ -65,7 +65,9 @@ class Changed(NamedTuple):
     old: Revision
     new: Revision
     later: Sequence[str]
-    """Servers that could not be reached. They fetch the revision later."""
+    """Servers that lack the revision. They fetch it later."""
+    failures: Sequence[str] = ()
+    """Why servers that had agreed did not take it."""
 
 
 class MirrorContent(NamedTuple):
@@ -116,6 +118,8 @@ class ConfigurationKeeper:
         """
         self.unfit: tuple[RevisionRank, str] | None = None
         """A revision that this server could not take, and why."""
+        self.behind: dict[Member, str] = {}
+        """Other servers that said that they cannot take a revision, and why."""
         self.reloaded: Mapping[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
@@ -193,8 +197,9 @@ class ConfigurationKeeper:
             await self._release_locks([member for member in asked if member.id not in took], new)
         if took:
             self._reload()
-        check_taken(before.voters, took, new, alone, [why for why in failed if why])
-        return Changed(old, new, [member.name for member in after.members if member.id not in took])
+        failures = [why for why in failed if why]
+        check_taken(before.voters, took, new, alone, failures)
+        return Changed(old, new, [member.name for member in after.members if member.id not in took], failures)
 
     # -- what other servers ask -----------------------------------------------------------------------------------
 
@@ -243,7 +248,7 @@ class ConfigurationKeeper:
             with suppress(FarmError):  # The disk may have been full when the newest revision came.
                 await self._finish()
             if others:
-                await self._fetch(random.choice(others))
+                await asyncio.gather(*map(self._fetch, {random.choice(others), *self.behind}))
             await self.take_back_unconfirmed()
 
     async def _finish(self) -> None:
@@ -285,6 +290,7 @@ class ConfigurationKeeper:
             try:
                 answer = await self.ask(member, NEWEST, {"place": list(newest.rank)})
             except FarmError as error:
+                self.behind.pop(member, None)
                 if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                     if error.__cause__.verify_code == _OTHER_ADDRESS:
                         self.misnamed[member.name] += 1
@@ -295,6 +301,9 @@ class ConfigurationKeeper:
                 raise
             self.exclusion, self._strange_ns = "", 0
             del self.misnamed[member.name]
+            self.behind.pop(member, None)
+            if why := answer.get("why_unfit"):
+                self.behind[member] = str(why)
             if answer["revision"]:
                 await self._take_theirs(member, Revision.unpack(answer["revision"]))
 

@@ -91,7 +91,7 @@ class ConfigurationApi(Part):
         await self._keeper.watch([member for member in self._config.members if member != self._config.me])
 
     async def show(self) -> PartStatus:
-        """Problems: a server is shut out or misnamed, a former member knows the keys, a change awaits confirmation."""
+        """Problems: a server is shut out, misnamed or behind; a former member has keys; a change is unconfirmed."""
         problems = []
         if self._keeper.exclusion:
             text = f"this server or another one is out of the cluster: {self._keeper.exclusion}"
@@ -105,6 +105,12 @@ class ConfigurationApi(Part):
             text = f"the server at {name}'s address says that it is another member"
             step = f'Write name = "{name}" below [node] in its farm.toml, and restart farmd there'
             problems.append(ProblemData(severity="error", text=text, next_step=step))
+        behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | self._keeper.behind
+        for member, why in behind.items():
+            if why:
+                text = f"{member.name} cannot take the newest revision of the configuration: {why}"
+                step = f"Mend that on {member.name}: it then takes the revision by itself"
+                problems.append(ProblemData(severity="warning", text=text, next_step=step))
         if self._former:
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
             problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
@@ -141,11 +147,16 @@ class ConfigurationApi(Part):
 
     def _why_behind(self, newest: Revision) -> str:
         """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
-        unfit = self._keeper.unfit
-        if unfit is not None and unfit[0] > newest.rank:
-            return "" if self._keeper.exclusion else unfit[1]  # No revision waits for a server that it removes.
         is_placed = not newest.number or self._keeper.archive.is_installed(newest)
-        return "" if is_placed else "its files are not in their place yet: the disk may be full"
+        return self._why_unfit() or ("" if is_placed else "its files are not in their place yet: the disk may be full")
+
+    def _why_unfit(self) -> str:
+        """Why this server could not take a newer revision than it has; "" if there is none."""
+        unfit = self._keeper.unfit
+        if unfit is None or self._keeper.exclusion:  # No revision waits for a server that it removes.
+            return ""
+        known = self._keeper.archive.newest()
+        return unfit[1] if known is None or unfit[0] > known.revision.rank else ""
 
     def _is_settled(self) -> bool:
         """Whether the voters' roll on this server is free of former members."""
@@ -191,7 +202,9 @@ class ConfigurationApi(Part):
         if made.new == made.old:
             return _said(made.new, self._nothing_new(made.new), "")
         text = f"revision {made.new.number} is on all servers"
-        if made.later:
+        if made.failures:
+            text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
+        elif made.later:
             text += f" but {', '.join(made.later)}: they fetch it before they serve again"
         return _said(made.new, text, changes) | {"later": made.later}
 
@@ -318,10 +331,11 @@ class ConfigurationApi(Part):
         return Operation(accepted=True, text=f"this server uses revision {new.number}")
 
     async def _newest(self, request: Request) -> Mapping[str, Any]:
-        """This server's newest revision, if the asking server has an older one."""
+        """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
         body = await Body.read(request, {"place"})
         newest = await asyncio.to_thread(self._keeper.newest)
-        return {"revision": newest.pack() if newest.rank > _rank(body.value("place", list)) else ""}
+        packed = newest.pack() if newest.rank > _rank(body.value("place", list)) else ""
+        return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
 
 
 def _back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[ClusterFiles, str]:

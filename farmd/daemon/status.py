@@ -181,6 +181,14 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}
     # Absent nodes fetch it when they are back.
     names = {node: name for node, name in names.items() if node not in away}
+    # A node that waits for its new files still offers those in force. A node without them has missed a change.
+    behind = [node for node, known in files.items() if known and view.config_id not in known and node in names]
+    for name in map(names.pop, behind):
+        yield ProblemData(
+            severity="warning",
+            text=f"{name} lacks the configuration that is in force: it takes no new clients",
+            next_step=f"If this lasts, see `farmctl status` on {name}",
+        )
     newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
@@ -190,7 +198,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
             next_step=f"Run `farmctl apply` on {newer[0]}; "
-            f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}",
+            f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}. "
+            "If you have done that, see `farmctl status` on those",
         )
 
 

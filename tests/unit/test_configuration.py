@@ -13,6 +13,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from itertools import chain, pairwise, repeat
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -803,3 +804,34 @@ def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
     new = Newcomer(Cluster(tmp_path, 1), tmp_path, monkeypatch)
     asyncio.run(new.join())
     assert len(new.keeper.here()[0].voters) == 2
+
+
+def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    apis = {name: api_of(keeper) for name, keeper in cluster.keepers.items()}
+    deliver = cluster.deliver
+
+    async def read(request: Any, *_: object, **__: object) -> Body:
+        return Body(request.body)
+
+    def request(body: Mapping[str, Any]) -> Any:
+        return SimpleNamespace(body=body, state=SimpleNamespace(caller=SimpleNamespace(name="ops")))
+
+    async def by_api(source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        return await (apis[target]._newest(request(body)) if path == NEWEST else deliver(source, target, path, body))
+
+    def told() -> list[str]:
+        for _ in range(2):  # The others ask first, and node2 fetches last.
+            asyncio.run(cluster.catch_up())
+        return [problem["text"] for api in apis.values() for problem in asyncio.run(api.show()).problems]
+
+    monkeypatch.setattr(Body, "read", read)
+    monkeypatch.setattr(cluster, "deliver", by_api)
+    why = "it cannot be written: No space left on device"
+    with pytest.MonkeyPatch.context() as full:
+        fill_disk(full, cluster.keepers["node2"])
+        edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
+        assert f"but node2: on node2 {why}." in asyncio.run(apis["node0"]._change(request(edit)))["text"]
+        assert told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
+    assert told() == []

@@ -120,7 +120,17 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
     report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
     assert problems(report) == [
         "warning: farm.toml or the hash key of node2 is not in force: other nodes have another one. "
-        "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3"
+        "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
+        "If you have done that, see `farmctl status` on those"
+    ]
+
+
+def test_nobody_is_told_to_apply_the_files_of_a_node_that_has_missed_a_change() -> None:
+    report = with_files(farms.report(farms.view()), farms.FILE, farms.FILE, farms.FILE)
+    late = replace(report.peers[2], config_ids=(ConfigId(1),))
+    assert problems(replace(report, peers=(*report.peers[:2], late))) == [
+        "warning: node3 lacks the configuration that is in force: it takes no new clients. "
+        "If this lasts, see `farmctl status` on node3"
     ]
 
 
