@@ -27,7 +27,8 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import check_content, check_members, check_newcomers, check_roll
+from farmd.daemon.inforce import check_members, check_newcomers, check_roll
+from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
@@ -68,20 +69,6 @@ class Changed(NamedTuple):
     """Servers that lack the revision. They fetch it later."""
     failures: Sequence[str] = ()
     """Why servers that had agreed did not take it."""
-
-
-class MirrorContent(NamedTuple):
-    """A module whose mirror is new, and the server whose files are its first content."""
-
-    module: str
-    node: str
-
-    def on(self, member: Member) -> str:
-        """The module's name if `member` has the first content, else ""."""
-        return self.module if member.name == self.node else ""
-
-
-NO_CONTENT = MirrorContent("", "")
 
 
 class ConfigurationKeeper:
@@ -184,7 +171,7 @@ class ConfigurationKeeper:
                 agreed = await self._get_majority(asked, before.voters, after.me.id, old, new, alone)
                 if not (alone or is_join):
                     check_newcomers(before, after, agreed)
-                check_content(after, agreed, *content)
+                check_content(after, agreed, content)
                 others = [member for member in asked if member.id in agreed and member.id != after.me.id]
                 failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
                 took = {member.id for member, why in zip(others, failed, strict=True) if not why}

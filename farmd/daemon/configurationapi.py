@@ -22,8 +22,9 @@ from farmd.config.modulefolder import check_name
 from farmd.config.storeplace import part_of
 from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
-from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper, MirrorContent
+from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
 from farmd.daemon.inforce import check_node_table
+from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.daemon.refusals import refuse_dark_weights
 from farmd.host import claims, interfaces

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import BadRequest, FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.phrases import listed
@@ -142,7 +142,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
         cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
         step = (
             "Take servers that run out one after the other, with `farmctl remove`. "
-            "For servers that are gone for good or never existed, give this same order with --alone"
+            "For servers that are gone for good or never existed, add --alone to `farmctl apply` or `remove`"
         )
         raise Refused("this change", cause, step)
 
@@ -168,15 +168,6 @@ def check_newcomers(before: FarmConfig, after: FarmConfig, agreed: Collection[No
             "If you set the new servers up by hand, add --alone"
         )
         raise Refused("this change", cause, step)
-
-
-def check_content(after: FarmConfig, agreed: Collection[NodeId], module: str, node: str) -> None:
-    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
-    pair = next((one.pair for one in after.modules if one.name == module), None)
-    if module and (pair is None or node not in pair.nodes):
-        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
-    if module and not any(member.name == node and member.id in agreed for member in after.members):
-        raise Refused(f"module {module}", f"{node} has its data and does not answer", "Try again when it does")
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:

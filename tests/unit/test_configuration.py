@@ -28,8 +28,9 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.apirequest import Body
-from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, ConfigurationKeeper, MirrorContent
+from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi, _back_to
+from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
 from farmd.model.nodes import BootId, NodeId
@@ -788,7 +789,7 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
     apply(6, alone=True)
     with pytest.raises(Refused, match=r"only 3 of 6 .* never existed, .* `farmctl apply --alone`"):
         apply(5)
-    with pytest.raises(Refused, match="never existed, give this same order with --alone"):
+    with pytest.raises(Refused, match="never existed, add --alone to `farmctl apply`"):
         apply(3)
     apply(3, alone=True)
 

@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whose files a new mirror begins with, as part of a change of the configuration. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from farmd.base.errors import BadRequest, Refused
+from farmd.config.farmconfig import FarmConfig, Member
+from farmd.model.nodes import NodeId
+
+
+class MirrorContent(NamedTuple):
+    """A module whose mirror is new, and the server whose files are its first content."""
+
+    module: str
+    node: str
+
+    def on(self, member: Member) -> str:
+        """The module's name if `member` has the first content, else ""."""
+        return self.module if member.name == self.node else ""
+
+
+NO_CONTENT = MirrorContent("", "")
+
+
+def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
+    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
+    module, node = content
+    pair = next((one.pair for one in after.modules if one.name == module), None)
+    if module and (pair is None or node not in pair.nodes):
+        raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
+    if module and not any(member.name == node and member.id in agreed for member in after.members):
+        raise Refused(f"module {module}", f"{node} has its data and does not answer", "Try again when it does")
