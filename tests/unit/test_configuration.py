@@ -822,17 +822,20 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
     async def by_api(source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
         return await (apis[target]._newest(request(body)) if path == NEWEST else deliver(source, target, path, body))
 
-    def told() -> list[str]:
+    async def told() -> list[str]:
         for _ in range(2):  # The others ask first, and node2 fetches last.
-            asyncio.run(cluster.catch_up())
-        return [problem["text"] for api in apis.values() for problem in asyncio.run(api.show()).problems]
+            await cluster.catch_up()
+        return [problem["text"] for api in apis.values() for problem in (await api.show()).problems]
+
+    async def scenario() -> None:
+        why = "it cannot be written: No space left on device"
+        with pytest.MonkeyPatch.context() as full:
+            fill_disk(full, cluster.keepers["node2"])
+            edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
+            assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request(edit)))["text"]
+            assert await told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
+        assert await told() == []
 
     monkeypatch.setattr(Body, "read", read)
     monkeypatch.setattr(cluster, "deliver", by_api)
-    why = "it cannot be written: No space left on device"
-    with pytest.MonkeyPatch.context() as full:
-        fill_disk(full, cluster.keepers["node2"])
-        edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
-        assert f"but node2: on node2 {why}." in asyncio.run(apis["node0"]._change(request(edit)))["text"]
-        assert told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
-    assert told() == []
+    asyncio.run(scenario())
