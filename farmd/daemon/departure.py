@@ -68,11 +68,6 @@ class Departure:
         self._is_forced = False
         self._is_agreed = False
         """A view has carried the order out."""
-        self._is_plain_drain = self._ends_drain = False
-        """A proposer of an earlier release knows no departures, and only drains this node (`_is_plain_drain`).
-
-        Unless a person has ordered a drain, too, this node must end that drain itself (`_ends_drain`).
-        """
         self._is_drained = False
         self._has_looked = asyncio.Event()
         self._written = ""
@@ -152,12 +147,12 @@ class Departure:
         if not self._is_forced and (why := await self._why_needed()):
             if why != _WHY_READY:
                 with suppress(FarmError):
-                    await self._engine.ask("request", kind="ready" if self._ends_drain else "stay", member=self._me)
+                    await self._engine.ask("request", kind="stay", member=self._me)
             self._stay(why)
             return
         self._engine.leaving = True
         try:
-            await self._engine.ask("request", kind="leave", ready=self._ends_drain)
+            await self._engine.ask("request", kind="leave")
             self._forget()
             self._tell("leave.begun", f"{self._config.me.name} leaves the farm now")
         except FarmError as error:
@@ -189,7 +184,7 @@ class Departure:
         self._tell("leave.failed", f"{self._config.me.name} stays in the farm: {why}")
 
     def _forget(self) -> None:
-        self._ends_drain, self._written = False, ""
+        self._written = ""
         with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
             self._mark.unlink()
 
@@ -198,7 +193,7 @@ class Departure:
         view = report.view
         if not self._is_agreed or view is None or self._me not in view.members:
             return False
-        return self._me not in (view.drained if self._is_plain_drain else view.departures.waiting)
+        return self._me not in view.departures.waiting
 
     async def _is_free(self, report: EngineReport) -> bool:
         """Whether no connection is left here. First brings the departure into a view. Raises FarmError."""
@@ -208,8 +203,6 @@ class Departure:
         if not self._is_agreed:
             if (after := await carry_out(self._engine, kind="depart", member=self._me)) is not None:
                 self._is_agreed, self._is_drained = True, self._me in after.drained
-                self._is_plain_drain = self._me not in after.departures.waiting
-                self._ends_drain |= self._is_plain_drain and self._me not in view.drained
                 await self._write_mark()
             return False
         await self._write_mark()

@@ -20,7 +20,7 @@ _USUAL_NS = 5_000_000_000
 
 
 def roll_in_force(config: FarmConfig, report: EngineReport) -> Roll:
-    """Who votes now. Those of farm.toml if the farm has never begun, or if an older engine does not say."""
+    """Who votes now. Those of farm.toml if the farm has never begun."""
     roll = report.voters.roll
     is_known = roll != NO_ROLL and (roll.since > NO_BALLOT or report.view is not None)
     return roll if is_known else Roll(NO_BALLOT, (config.voters,))

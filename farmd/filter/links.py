@@ -97,7 +97,7 @@ def _is_good(wanted: AttachMode, mode: AttachMode, unfit: str) -> bool:
     """Whether a link of the last run may stay in its mode.
 
     A change of mode leaves a moment without a filter. So "auto" keeps what there is, except what it would never choose:
-    native mode where that is `unfit`, which only an order or an earlier release can have brought about.
+    native mode where that is `unfit`, which only an order can have brought about.
     """
     if wanted is AttachMode.AUTO:
         return not (unfit and mode is AttachMode.NATIVE)

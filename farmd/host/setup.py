@@ -227,8 +227,6 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
         raise KernelError(f"interface {facts.name}", cause, "Change virtual_mac in farm.toml, or the interface's.")
     entry = (facts.name, virtual.hex(":"))
     if facts.kind == "bridge":
-        # An earlier release added filter entries to bridges, too.
-        _forget_macs(route, work, {name for name, _ in work.record.macs} - {facts.name})
         _promiscuous(route, work, facts)
         return
     known = entry in work.record.macs

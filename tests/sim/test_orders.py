@@ -36,8 +36,8 @@ def _forgetting(view: View, _: tuple[RequestId, ...], asks: list[Ask]) -> Wishes
     return fold(view, (), asks)
 
 
-def _by_own_view(state: State, now_ns: int, ask: Ask) -> bool:
-    return carried_out(state.view, state.me, ask.request) or _is_done(state, now_ns, ask)
+def _by_own_view(state: State, ask: Ask) -> bool:
+    return carried_out(state.view, state.me, ask.request) or _is_done(state, ask)
 
 
 def _at_once(self: Inbox, now_ns: int, ask: Ask) -> None:

@@ -381,7 +381,7 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
     rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
     gone, stay, with_all = NodeId(2), frozenset(map(NodeId, (0, 1))), world.file
     slow, written = rng.choice(sorted(stay)), world.written
-    world.request(gone, Leave(True), is_lasting=True)
+    world.request(gone, Leave(), is_lasting=True)
     wait(world, SECOND)
     seen, until_ns = len(world.events), world.now_ns + 4 * SECOND
 

@@ -81,7 +81,7 @@ WRITTEN = (
     "0a0000000701000000000000000b01017801edd0310d00000c03a0a5c7fc4bae8f0624f0870103060c183060c0800103060c1830b03e10"
     "0c183060c0800103060c183060c08081f98102ff002007",
     "08000000000000000b",
-    "0902000000000000000c00000004000100ff",
+    "0902000000000000000c00000004000100ff00000000",
     "0b020000000001",
 )
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Hindrance.NOT_WELL,))
@@ -92,10 +92,11 @@ REPORT = EngineReport(
 REPORTED = """
 {"at_ns": 9, "pid": 10, "boot": 11, "fingerprint": "a", "phase": "serving", "exclusive": true, "view": {"ballot": [7,
 1, 11], "members": [1, 2], "drained": [2], "weights": ["eAFLSaEMAAAs7RkB"], "owners":
-["eAHt0AENAAAAwqC9f2l7OIhAYcCAAQMGDBgwYMCAAQMGDLwPDB+AEAE="], "hindered": [], "file": 5, "lacking": []}, "started":
-true, "view_since_ns": 12, "deadline_ns": 13, "planes": [["eAFjZRgFIzkEAAwAAAY=", "eAFjYBgFIzkEAAIAAAE=",
-"eAFjYBgFIzkEAAIAAAE="]], "peers": [[2, "up", 1, 2, 3, 4, [5], [3]]], "warnings": ["slow"], "dropped": {"forged": 1},
-"missing": [[0, 14]], "founded": true}
+["eAHt0AENAAAAwqC9f2l7OIhAYcCAAQMGDBgwYMCAAQMGDLwPDB+AEAE="], "hindered": [], "file": 5, "lacking": [],
+"departures": [[], []]}, "started": true, "voters": null, "is_asking": false,
+"view_since_ns": 12, "deadline_ns": 13, "planes": [["eAFjZRgFIzkEAAwAAAY=", "eAFjYBgFIzkEAAIAAAE=",
+"eAFjYBgFIzkEAAIAAAE="]], "peers": [[2, "up", 1, 2, 3, 4, [5], [3], false]], "warnings": ["slow"],
+"dropped": {"forged": 1}, "missing": [[0, 14]], "founded": true}
 """
 
 

@@ -58,7 +58,7 @@ requests = (
     | st.builds(Ready, nodes)
     | st.builds(SetWeight, nodes, st.integers(0, 255), groups)
     | st.builds(Depart, nodes, flags)
-    | st.builds(Leave, flags)
+    | st.just(Leave())
 )
 
 ROLL = Roll(Ballot(1, NodeId(0), BootId(1)), (frozenset({NodeId(0)}),))

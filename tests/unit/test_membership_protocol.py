@@ -23,7 +23,7 @@ from farmd.cluster.protocol.messages import (
 from farmd.cluster.protocol.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.settings import Settings
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
-from farmd.model.view import NO_BALLOT, successor
+from farmd.model.view import NO_BALLOT, Departures, successor
 from tests.unit.playbook import (
     ALL,
     BOOTS,
@@ -419,10 +419,10 @@ class TestRequests:
         assert [event.type for event in play.events()][-1] is EventType.REQUEST_DONE
         assert play.wait(1000).silent_about(Ask)
 
-    def test_a_request_that_changes_nothing_waits_for_no_view_of_an_older_release(self) -> None:
-        """Such a proposer would make none. The peers here do not say that they remember requests."""
+    def test_a_request_that_changes_nothing_waits_for_a_view_too(self) -> None:
+        """This node's view may be out of date."""
         play = Playbook().serving().request(Ready(N0))
-        assert [event.type for event in play.events()] == [EventType.REQUEST_DONE]
+        assert (play.sent(Ask).request, play.events()) == (Ready(N0), [])
 
     def test_a_request_that_nobody_carries_out_expires_with_an_event(self) -> None:
         play = Playbook().serving().request(Drain(N0))
@@ -456,8 +456,8 @@ def test_settings_that_make_no_farm_are_refused() -> None:
 
 
 def test_a_drain_that_was_only_for_leaving_ends_with_it() -> None:
-    before = replace(view(1), drained=frozenset({N1}))
-    for ready, drained in ((True, set[NodeId]()), (False, {N1})):
-        wishes = fold(before, (), [Ask(RequestId(N1, BOOTS[N1], 1), Leave(ready))])
-        assert wishes.leaving == {N1}
-        assert wishes.drained == drained
+    waiting = frozenset({N1})
+    for for_leaving, drained in ((waiting, frozenset[NodeId]()), (frozenset[NodeId](), waiting)):
+        before = replace(view(1), drained=waiting, departures=Departures(waiting, for_leaving))
+        wishes = fold(before, (), [Ask(RequestId(N1, BOOTS[N1], 1), Leave())])
+        assert (wishes.leaving, wishes.drained) == (waiting, drained)

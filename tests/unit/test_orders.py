@@ -45,7 +45,7 @@ class ObedientEngine:
     def __init__(self) -> None:
         self.said = farms.report(replace(farms.view(drained=frozenset({TWO})), weights=(SET, SET)))
         self.asked: list[str] = []
-        self.leaving = self.is_old = False
+        self.leaving = False
         self.reports = 0
 
     @property
@@ -65,10 +65,8 @@ class ObedientEngine:
         self.elsewhere(**order)
 
     def elsewhere(self, **order: Any) -> None:
-        """The proposer carries an order out. An old proposer knows no departures."""
+        """The proposer carries an order out."""
         request = request_of({"member": ONE} | order)
-        if self.is_old and isinstance(request, Depart):
-            request = (Drain if request.is_wanted else Ready)(request.node)
         wishes = fold(self.view, (), [Ask(RequestId(ONE, BootId(1), 1), request)])
         self.said = replace(self.said, view=replace(self.view, drained=wishes.drained, departures=wishes.departures))
 
@@ -252,26 +250,6 @@ def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
 
     assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready_comes_late)
     assert engine.asked == ["depart"]
-
-
-@pytest.mark.parametrize("is_drained", [False, True])
-def test_a_leave_under_a_proposer_of_an_earlier_release_ends_only_its_own_drain(
-    tmp_path: Path, is_drained: bool
-) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    engine.is_old = True
-    if is_drained:
-        engine.elsewhere(kind="drain")
-
-    async def scene() -> None:
-        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
-        departure.begin(0.5)
-        assert await departure.has_drained()
-        assert departure._task is not None
-        await departure._task
-
-    asyncio.run(scene())
-    assert (engine.asked, ONE in engine.view.drained) == (["depart", "leave"], is_drained)
 
 
 def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:

@@ -82,7 +82,6 @@ class EngineConfig:
             "file": settings.config_id,
             "groups": settings.groups,
             "placement": [astuple(one) for one in settings.placement],
-            "fenced": sorted(settings.fenced),  # An engine of commit a3a6c463 or older reads this.
             "copies": [[group, *sorted(nodes)] for group, nodes in settings.copies.items()],
             "rules": [[str(rule.vip), *astuple(rule)[:2], *astuple(rule)[3:]] for rule in self.rules],
             "members": [[node, settings.name(node), *places] for node, places in self.endpoints.addresses.items()],
@@ -108,7 +107,7 @@ class EngineConfig:
             config_id=ConfigId(data["file"]),
             groups=tuple(data["groups"]),
             placement=tuple(Placed(*one) for one in data["placement"]),
-            copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data.get("copies", ())},
+            copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data["copies"]},
             names={NodeId(node): name for node, name, *_ in data["members"]},
         )
         places = {NodeId(node): tuple(places) for node, _, *places in data["members"]}

@@ -22,6 +22,6 @@ def request_of(arguments: dict[str, Any]) -> Request:
         case "weight":
             return SetWeight(NodeId(arguments["member"]), arguments["weight"], arguments["group"])
         case "leave":
-            return Leave(arguments.get("ready", False))
+            return Leave()
         case kind:
             raise FarmError("the membership engine", f"it does not know the request {kind!r}", "Restart farmd")

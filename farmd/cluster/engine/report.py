@@ -146,16 +146,16 @@ def decode_report(data: dict[str, Any]) -> EngineReport:
                 held,
                 tuple(files),
                 tuple(map(Hindrance, hindered)),
-                any(leased),
+                leased,
             )
-            for node, state, since, heard, live, held, files, hindered, *leased in data["peers"]
+            for node, state, since, heard, live, held, files, hindered, leased in data["peers"]
         ),
         warnings=tuple(data["warnings"]),
         dropped=data["dropped"],
         missing=dict(data["missing"]),
         founded=data["founded"],
-        voters=_decode_voters(data.get("voters")),
-        is_asking=data.get("is_asking", False),
+        voters=_decode_voters(data["voters"]),
+        is_asking=data["is_asking"],
     )
 
 
@@ -194,7 +194,7 @@ def _decode_view(data: dict[str, Any]) -> View:
         hindered=tuple(frozenset(map(NodeId, nodes)) for nodes in data["hindered"]),
         config_id=ConfigId(data["file"]),
         lacking=frozenset(map(NodeId, data["lacking"])),
-        departures=Departures(*(frozenset(map(NodeId, nodes)) for nodes in data.get("departures", ()))),
+        departures=Departures(*(frozenset(map(NodeId, nodes)) for nodes in data["departures"])),
     )
 
 

@@ -8,8 +8,6 @@ proposer builds on that, as it builds on the drains and weights. So whatever is 
 2. The requests of one node keep their order: each names the one that it waits for (`Ask.after`).
 3. A request is *done* when a started view names it. Whatever any node asks for afterwards takes effect after it. A
    request that seems to change nothing needs a view, too, because the asking node's view may be out of date.
-
-A proposer of an older release forgets the requests of earlier views. So this holds once all nodes are upgraded.
 """
 
 from __future__ import annotations
@@ -90,8 +88,8 @@ def describe(state: State, node: NodeId, request: Request) -> str:
 
 
 def _by_node(answered: Iterable[RequestId]) -> dict[NodeId, RequestId]:
-    """The last request of each node. A view of an older release may name several."""
-    return {key.node: key for key in sorted(answered)}
+    """The last request of each node."""
+    return {key.node: key for key in answered}
 
 
 def _is_answered(key: RequestId, last: RequestId | None) -> bool:
@@ -140,11 +138,9 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Wi
             case SetWeight(node, weight, group):
                 for table in weights if group is None else weights[group : group + 1]:
                     table[node] = weight
-            case Leave(ready):
+            case Leave():
                 leaving.add(ask.id.node)
                 waiting.discard(ask.id.node)
-                if ready:
-                    drained.discard(ask.id.node)
     tables = tuple(bytes(table) for table in weights)
     to_drain = _spare_the_last(view, tables, view.members - leaving - drained, frozenset(waiting - drained))
     departures = Departures(frozenset(waiting), to_drain)
@@ -241,15 +237,10 @@ def _has_proposer(state: State, now_ns: int) -> bool:
     )
 
 
-def _is_done(state: State, now_ns: int, ask: Ask) -> bool:
+def _is_done(state: State, ask: Ask) -> bool:
     """Whether the adopted view, which has started, has carried out our request."""
-    is_said = carried_out(state.view, state.me, ask.request)
     if isinstance(ask.request, Leave):  # A node that is no member needs no view to leave.
-        return is_said
-    # For engines up to commit 305deb90: as proposers they make no view for a request that changes nothing.
-    heard = (peer.last for node, peer in state.peers.items() if state.alive(now_ns, node))
-    if any(last is not None and not last.remembers for last in heard):
-        return is_said or ask.id in state.answered
+        return carried_out(state.view, state.me, ask.request)
     return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_configured(state, ask)
 
 
@@ -274,7 +265,7 @@ class Asker:
             request = wanted.ask.request
             what = describe(state, state.me, request)
             is_late = wanted.is_lasting and now_ns - wanted.since_ns >= PROMPT_NS
-            if state.started and _is_done(state, now_ns, wanted.ask):
+            if state.started and _is_done(state, wanted.ask):
                 del self._wanted[key]
                 epoch = state.view.epoch
                 state.tell(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)

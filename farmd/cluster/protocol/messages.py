@@ -98,8 +98,6 @@ class Heartbeat:
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
     writing: bool = False
     """It waits for its disk to take a roll. Only `status` reads this: it tells people whose disk holds a change up."""
-    remembers: bool = False
-    """Its views keep the requests that earlier views have answered. Engines up to commit 305deb90 do not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,8 +200,8 @@ _HEARTBEAT = struct.Struct(">QIHIIB")
 _HEARD = struct.Struct(">BII?")
 _REMAINING = struct.Struct(">BI")
 _REQUEST_ID = struct.Struct(">BQI")
-_REQUEST = struct.Struct(">BBBB")
-_AFTER = struct.Struct(">I")
+_REQUEST = struct.Struct(">BBBBI")
+"""Kind, node, weight, group, `Ask.after`. With weight 1, a drain begins a departure and a ready cancels it."""
 _VIEW = struct.Struct(">BQQB")
 _MAC_BYTES, _MAX_MACS = 6, 8
 _NO_GROUP = 255
@@ -211,7 +209,6 @@ _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 2 * MAX_NODES
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
-    "remembers",
 )  # fmt: skip
 _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
@@ -284,7 +281,7 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
 
 def _propose(message: Propose) -> bytes:
     view = message.view
-    # Older releases refuse bytes behind the deflated part. So each departure travels as a request of no engine.
+    # The list of answered requests also names each node that waits to leave: with boot id 0, and number 1 if drained.
     departures = (RequestId(node, _UNKNOWN, node in view.departures.drained) for node in view.departures.waiting)
     answered = [_REQUEST_ID.pack(one.node, one.boot, one.number) for one in (*message.answered, *sorted(departures))]
     head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(answered))
@@ -333,23 +330,21 @@ def _ask(message: Ask) -> bytes:
     request, asked = message.request, message.id
     node = 0 if isinstance(request, Leave) else request.node
     weight, group = (request.weight, request.group) if isinstance(request, SetWeight) else (0, None)
-    weight = int(request.ready) if isinstance(request, Leave) else weight
-    if isinstance(request, Depart):  # An older release passes over the weight, and so reads a drain or its end.
+    if isinstance(request, Depart):
         request, weight = Drain(request.node) if request.is_wanted else Ready(request.node), 1
     kind = _REQUEST_KINDS.index(type(request))
-    body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group)
-    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body + _AFTER.pack(message.after)
+    body = _REQUEST.pack(kind, node, weight, _NO_GROUP if group is None else group, message.after)
+    return _REQUEST_ID.pack(asked.node, asked.boot, asked.number) + body
 
 
 def _read_ask(reader: Reader) -> Ask:
     asked = _request_id(reader)
-    kind, node, weight, group = reader.take(_REQUEST)
+    kind, node, weight, group, after = reader.take(_REQUEST)
     if kind >= len(_REQUEST_KINDS) or weight > MAX_WEIGHT or (group >= MAX_GROUPS and group != _NO_GROUP):
         raise WireError(f"a request of kind {kind}, weight {weight}, group {group}")
     wanted = _REQUEST_KINDS[kind]
-    after = int.from_bytes(reader.rest()[: _AFTER.size], "big")  # An older release sends none.
     if wanted is Leave:
-        return Ask(asked, Leave(flag_of(weight)), after)
+        return Ask(asked, Leave(), after)
     if wanted is SetWeight:
         return Ask(asked, SetWeight(node_of(node), weight, None if group == _NO_GROUP else group), after)
     if weight:

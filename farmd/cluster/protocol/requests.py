@@ -45,12 +45,7 @@ class SetWeight:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Take the asking node out of the farm, and end its departure.
-
-    `ready`: also end its drain. Earlier releases know no departures, and prepare the leaving with a drain.
-    """
-
-    ready: bool = False
+    """Take the asking node out of the farm, and end its departure."""
 
 
 Request = Drain | Ready | Depart | SetWeight | Leave
@@ -72,10 +67,8 @@ def carried_out(view: View, node: NodeId, request: Request) -> bool:
             return target in view.drained
         case Ready(target):
             return target not in view.drained | view.departures.waiting
-        case Depart(target, is_wanted) if is_wanted:  # A proposer of an earlier release makes a drain of it.
-            return target in view.departures.waiting | view.drained
-        case Depart(target):
-            return target not in view.departures.waiting
+        case Depart(target, is_wanted):
+            return (target in view.departures.waiting) == is_wanted
         case SetWeight(target, weight, None):
             return all(table[target] == weight for table in view.weights)
         case SetWeight(target, weight, group):

@@ -46,7 +46,6 @@ def beat(state: State, now_ns: int, to: NodeId | None = None) -> None:
         unfit=state.unfit,
         deaf=state.deaf,
         writing=state.writing is not None,
-        remembers=True,
         counted=state.counted,
         established=state.established,
         held=state.held,
