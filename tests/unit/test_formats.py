@@ -110,8 +110,10 @@ def test_messages_begin_as_the_last_release_expects_them() -> None:
     assert tuple(beginnings) == WRITTEN
 
 
-def test_a_heartbeat_of_the_next_release_is_read_as_far_as_it_is_known() -> None:
-    assert decode(encode(HEARTBEAT) + b"what comes later") == HEARTBEAT
+def test_messages_of_the_next_release_are_read_as_far_as_they_are_known() -> None:
+    growing = [message for message in MESSAGES if not isinstance(message, Macs)]
+
+    assert [decode(encode(message) + b"what comes later") for message in growing] == growing
 
 
 def test_a_running_engine_of_the_last_release_is_understood() -> None:

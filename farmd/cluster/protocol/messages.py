@@ -2,11 +2,11 @@
 """What nodes say to each other, and its binary form.
 
 Numbers are big-endian. Every message starts with one byte that names its kind. A set of nodes is a 64-bit mask. Planes
-and owner maps are deflated; what comes out is bounded before it is unpacked. `decode` raises `WireError` on what no
-`encode` would have produced, and nothing else.
+and owner maps are deflated; what comes out is bounded before it is unpacked. `decode` raises `WireError` for a message
+that it cannot read, and raises nothing else.
 
 Servers with this release and with the next one are one farm, so messages only grow: a new value goes to the end, a new
-flag into the next bit, and an older release passes over what it does not know.
+flag into the next bit, and an older release passes over what it does not know. Only `Macs` has no room at its end.
 """
 
 from __future__ import annotations

@@ -22,13 +22,13 @@ Holders = tuple[tuple[bytes, ...], ...]
 
 
 def inflate(data: bytes, record: int, most: int = MAX_GROUPS) -> list[bytes]:
-    """Unpack 1..`most` records of `record` bytes."""
+    """Unpack 1..`most` records of `record` bytes. Bytes behind the deflated part are left to later releases."""
     engine = zlib.decompressobj()
     try:
         plain = engine.decompress(data, record * most + 1)
     except zlib.error as error:
         raise WireError(f"cannot be unpacked: {error}") from error
-    if not engine.eof or engine.unused_data or not plain or len(plain) % record or len(plain) > record * most:
+    if not engine.eof or not plain or len(plain) % record or len(plain) > record * most:
         raise WireError(f"{len(plain)} bytes are no whole number of groups")
     return [plain[at : at + record] for at in range(0, len(plain), record)]
 
