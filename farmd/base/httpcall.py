@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""HTTP requests for processes with an event loop. `farmd.client` is for all others."""
+"""HTTP requests for code in an event loop, where Python's `http.client` would block.
+
+Code that may block uses `http.client`. Only `farmd.client` writes its request by hand: loading asyncio or `http.client`
+would take `farmctl` longer than most orders do.
+"""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ class HostKeeper(Part):
 
     async def show(self) -> PartStatus:
         """Every rule and whether its clients are served here; all that is wrong with this host."""
-        thieves, rivals, services = self._thieves(), self._rivals.seen.now(), []
+        thieves, rivals, services = self._impostor_texts(), self._rivals.seen.now(), []
         theft = _DEAF if self._is_deaf else "" if self._has_moved else "".join(thieves[:1])
         silent, untold = self._unserved.silent, self._unserved.untold
         for rule in self._config.rules:
@@ -138,7 +138,8 @@ class HostKeeper(Part):
         if self._reach is None:
             return
         mac = self._reach.look()
-        # Ask while the silence lasts: afterwards the gap of a switch that rebooted looks like a thief's.
+        # Peers' frames are missing if a host has taken the virtual MAC, but also while a switch reboots. Heartbeats
+        # tell the two apart, so check them now: once the switch is back, they show nothing of the gap.
         if (self._reach.is_quiet or self._reach.is_lost) and (self._isolation or not await self._others_live()):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
@@ -152,12 +153,12 @@ class HostKeeper(Part):
         await self._engine.move(mac)
         self._config = self._rivals.config = config
         reach.note(config)
-        text = "".join(self._thieves()[:1]) or "VIPs are at the usual virtual MAC again"
+        text = next(iter(self._impostor_texts()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._tell("virtual-mac.moved", text)
 
     async def _others_live(self) -> bool:
-        """Whether at least two peers live. A single peer's frames may be missing just because its farmd has ended."""
+        """Whether the engine hears two or more peers. One is too few: its frames also stop when its farmd ends."""
         try:
             report = await self._engine.report()
         except FarmError:
@@ -169,14 +170,15 @@ class HostKeeper(Part):
     def _has_moved(self) -> bool:
         return self._config.virtual_mac != self._usual_mac
 
-    def _thieves(self) -> list[str]:
-        """A sentence for each host that has sent from the virtual MAC, with the effect."""
+    def _impostor_texts(self) -> list[str]:
+        """For `status` and events: which hosts send from the virtual MAC, and what that does to clients."""
         effect = "switches bring clients' packets there, not to the nodes"
         if self._has_moved:
-            effect = (
-                f"VIPs are at {self._config.virtual_mac.hex(':')} until the switches have forgotten that host's port"
-            )
-        who = self._impostors.now() or ("a host",) * self._has_moved
+            spare = self._config.virtual_mac.hex(":")
+            effect = f"VIPs are at {spare} until the switches have forgotten that host's port"
+        who = list(self._impostors.now())
+        if self._has_moved and not who:  # The move proves that there is such a host, though this node has not seen it.
+            who = ["a host"]
         return [f"{one} sends from the farm's virtual MAC: {effect}" for one in who]
 
     async def _look(self) -> None:

@@ -9,8 +9,11 @@
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
 
-Each answers with JSON. A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the
-service knows it, as another server may have no such link.
+It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.line` is for
+processes that stay.
+
+A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the service knows it, as
+another server may have no such link.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Claims the arbiter's register: to become primary, or to go on without the peer.
 
-A claim is durable before it is sent, and stays open until the arbiter answers, even if the node crashes. Until then the
-node cannot know whether the register has changed. So the node repeats an open claim unchanged, and makes a new one only
-if none is open.
+A node writes a claim into its record before it sends the claim. While the claim is in the record, it is *open*: the
+register may have changed or not. The node repeats an open claim unchanged, also after a crash, and makes no other.
+
+A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is no longer being
+promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion
+(`_granted`).
 """
 
 from __future__ import annotations
