@@ -152,7 +152,7 @@ struct farm_interface {
 	__u8 announced[6]; // where ARP and ND answers say that VIPs are: the virtual MAC, or (directed) its own
 };
 
-// What siphash.h makes of the farm's key: SipHash's state, as far into the first round as it gets without a message,
+// What siphash.h makes of the cluster's key: SipHash's state, as far into the first round as it gets without a message,
 // and the factors that shorten IPv6 addresses.
 struct farm_hash {
 	__u64 v0, v1, v2, v3;

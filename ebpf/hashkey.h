@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// What user space computes once from the farm's key. It puts this into the tables, so that the filter need not compute
+// What user space computes once from the cluster's key. It puts this into the tables, so that the filter need not compute
 // it.
 #ifndef FARM_HASHKEY_H
 #define FARM_HASHKEY_H
@@ -37,7 +37,7 @@ static __always_inline __u64 farm_factor(const struct farm_hash *hash, __u32 num
 	return siphash_end(&s);
 }
 
-// Everything that is computed once from the farm's key.
+// Everything that is computed once from the cluster's key.
 static __always_inline struct farm_hash farm_hash_of(const __u64 key[2])
 {
 	struct farm_hash hash = siphash_prepare(key);

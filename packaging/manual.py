@@ -22,7 +22,7 @@ _FILES = """\
 The farm, alike on every server: see \\fBfarm.toml\\fR(5).
 .TP
 .I /etc/farmd/farm.key
-The farm's key. Whoever has it can speak as any member.
+The cluster's key. Whoever has it can speak as any member.
 .TP
 .I /run/farmd/api.sock
 Where \\fBfarmd\\fR(8) takes orders; members of the group \\fIfarmd\\fR may give them.

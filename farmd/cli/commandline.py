@@ -21,7 +21,8 @@ _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
 
 _EPILOG = f"""\b
 Words:
-  farm, cluster  the servers that work together; each is a member, and a node serves clients
+  cluster        the servers that share one configuration; each is a member, and a node serves clients
+  farm           the members that run now, and share the clients
   VIP            a virtual IP address: clients connect to it, and the nodes share it
   rule, group    a rule names ports of a VIP; the rules of a group share the nodes' weights
   filter         farmd's program in the kernel: it accepts the packets of this node's clients

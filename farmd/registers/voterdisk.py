@@ -29,7 +29,7 @@ ALONE = Roll(NO_BALLOT, (frozenset({NodeId(1)}),))
 
 
 class VoterDisk:
-    """Answers one question at a time, by what is on the disk now: the server may have joined another farm since."""
+    """Answers one question at a time, by what is on the disk now: the server may have joined another cluster since."""
 
     def __init__(self, folder: Path, roll: Roll | None = None) -> None:
         """Without `roll`, the roll is read from its file for each question."""

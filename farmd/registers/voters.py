@@ -50,7 +50,7 @@ class VoterConnections:
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
             step = "Start the servers that are off, and see that these TCP ports are open between all servers"
-            if len(self._lines) > 1:  # Else it is the witness of a mirror without a farm.
+            if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
                 step += ". If most are lost for good, have this one go on: `farmctl ready NODE --alone`"
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:

@@ -33,7 +33,7 @@ class ClusterFiles:
 
     farm_toml: str
     keys: Mapping[str, str] = field(repr=False)
-    """By file, of `KEYS`: the farm's key, and if there are any the cluster's authority and a store's credentials."""
+    """By file, of `KEYS`: the cluster's key, and if there are any its authority and a store's credentials."""
     modules: Mapping[str, StoredFile] = field(default_factory=dict)
     """By path below `modules/`, such as `nginx/module.toml`."""
 

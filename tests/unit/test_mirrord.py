@@ -264,7 +264,7 @@ def _greet(caller: Keys, called: Keys) -> bool:
 
 
 def test_a_removed_server_loses_the_mirrors_too_and_nobody_else_does(tmp_path: Path) -> None:
-    """The farm's key changes in three steps, and at any moment a server may be one step behind."""
+    """The cluster's key changes in three steps, and at any moment a server may be one step behind."""
     files = [ClusterFiles("", {"farm.key": KeyRing.new().render()})]
     for step in KeyStep:
         files.append(after(step, files[-1], lambda *_: ("", "")))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the farm's key file, and makes it private if others could read it.
+"""Reads the cluster's key file, and makes it private if others could read it.
 
 A copy by Ansible or from a backup often has mode 0644. If farmd refused it, the next restart would take the server out
 of its farm, and that would protect nothing: the keys could already have been read.
@@ -35,7 +35,7 @@ def read_key_file(path: Path) -> KeyRing:
     except OSError as error:
         raise ConfigError.of_file(path, reason(error), "Run farmd as a user who may read it") from error
     if mode & 0o077:
-        cause = f"its mode {mode:04o} lets others read the farm's keys"
+        cause = f"its mode {mode:04o} lets others read the cluster's keys"
         try:
             path.chmod(0o600)
         except OSError as error:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from farmd.cluster.protocol.asking import Inbox, Wishes
 from farmd.cluster.protocol.commands import EventType, WantVote
 from farmd.cluster.protocol.messages import Propose
-from farmd.cluster.protocol.news import announce
+from farmd.cluster.protocol.news import tell_view
 from farmd.cluster.protocol.nextview import recast
 from farmd.cluster.protocol.serving import adopt, close, direct, renew, tell_neighbours
 from farmd.cluster.protocol.settings import FAR_NS
@@ -151,7 +151,7 @@ def _serve_all(state: State, now_ns: int, wishes: Wishes) -> None:
     state.started, state.started_ns = True, now_ns
     direct(state, ())
     tell_neighbours(state)
-    announce(state, now_ns)
+    tell_view(state, now_ns)
     extend(state, now_ns)
 
 

@@ -10,7 +10,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import View
 
 
-def announce(state: State, now_ns: int) -> None:
+def tell_view(state: State, now_ns: int) -> None:
     """The adopted view has started: tell what differs from the last one that did, and count failures (hold-down)."""
     view, before = state.view, state.last_started
     state.last_started, state.replaced = view, before

@@ -12,7 +12,7 @@ from itertools import zip_longest
 from farmd.cluster.protocol.commands import Announce, EventType, Send, WriteLease, WritePlanes, WriteRoutes, WriteTables
 from farmd.cluster.protocol.fitness import guard
 from farmd.cluster.protocol.messages import Heartbeat, Promise, Propose, Start
-from farmd.cluster.protocol.news import announce, tell_failover
+from farmd.cluster.protocol.news import tell_failover, tell_view
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.settings import NEVER_NS, Settings
@@ -102,7 +102,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     if state.leaving and not state.serves:
         close_lease(state)
     promise(state, view.ballot.proposer)
-    check_clear(state, now_ns, announce=False)
+    check_clear(state, now_ns, beats=False)
     beat(state, now_ns)
 
 
@@ -173,7 +173,7 @@ def begin(state: State, now_ns: int, start: Start) -> None:
         state.contested = start.contested
     direct(state, start.holders)
     tell_neighbours(state)
-    announce(state, now_ns)
+    tell_view(state, now_ns)
     guard(state)
     open_share(state, now_ns)
     replay_elsewhere(state, now_ns)
@@ -261,7 +261,7 @@ def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
     return Start(state.view.ballot, tuple(contested), layers)
 
 
-def check_clear(state: State, now_ns: int, *, announce: bool = True) -> None:
+def check_clear(state: State, now_ns: int, *, beats: bool = True) -> None:
     """Rule 6: once no promise under an older view is left, our echoes may carry leases; say so at once."""
     if state.clear or not state.voting:
         return
@@ -274,7 +274,7 @@ def check_clear(state: State, now_ns: int, *, announce: bool = True) -> None:
     state.clear_at_ns = state.promises.blocking(now_ns, ballot, moved)
     if state.clear_at_ns <= now_ns:
         state.clear = True
-        if announce:
+        if beats:
             beat(state, now_ns)
 
 

@@ -2,7 +2,7 @@
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
 A half holds one *edition*: a dump of the whole bitmap, then lines that change it. When the half is full, the next
-edition begins in the other half. The reader takes the newest half whose dump is whole, and applies its blocks up to
+edition begins in the other half. The reader takes the newest half whose dump is intact, and applies its blocks up to
 the first bad one. No block is written twice in one edition, so a write that a crash interrupts spoils only its own
 block. No change relied on that block: the changes were still waiting for it.
 
@@ -88,7 +88,7 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
     """The bitmap that the file holds, and the position after its last good block.
 
     After a crash that position may hold a torn block, so the writer must begin a new edition instead of appending.
-    Raises JournalDamaged if neither half has a whole dump of this mirror.
+    Raises JournalDamaged if neither half has an intact dump of this mirror.
     """
     for half in sorted(halves, key=lambda each: _edition(mirror, each), reverse=True):
         found = _read_half(mirror, half())
@@ -116,7 +116,7 @@ def _edition(mirror: bytes, half: Half) -> int:
 
 
 def _read_half(mirror: bytes, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
-    """The bitmap, and the position after the last good block; None if the dump is not whole."""
+    """The bitmap, and the position after the last good block; None if the dump is damaged."""
     bitmap = Bitmap()
     position: BlockPosition | None = None
     for number, data in enumerate(half):

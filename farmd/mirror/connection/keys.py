@@ -138,11 +138,11 @@ def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
 
 
 def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
-    """Make the keys for all mirrors of a farm's modules, if `secrets` have changed. Raises OSError.
+    """Make the keys for all mirrors of a cluster's modules, if `secrets` have changed. Raises OSError.
 
-    Every node has the farm's secrets, and derives the same authorities from them without asking the others. The first
-    secret's authority signs the certificates. Nodes trust the authorities of all secrets, so they still accept each
-    other while the farm's key changes.
+    Every node has the cluster's secrets, and derives the same authorities from them without asking the others. The
+    first secret's authority signs the certificates. Nodes trust the authorities of all secrets, so they still accept
+    each other while the cluster's key changes.
     """
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec

@@ -2,7 +2,7 @@
 """Checks that a replicated directory is still the one that the node's record describes.
 
 Without this check: 1. Somebody replaces the disk or makes the directory anew, and the record still says that the copy
-is whole. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the agent
+is consistent. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the agent
 remembers each directory's inode number and time of birth. The file system sets both, and nobody can change them. They
 survive reboots and renames. A directory that was restored from a backup has a new identity.
 """

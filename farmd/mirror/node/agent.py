@@ -304,7 +304,7 @@ class Agent:
         self.post(on.DiskFailed(_LATE_WRITE_ERROR))
 
     def _post_if_unchanged(self) -> None:
-        """Tell the core if the last resync has not changed anything: then the copy is still whole."""
+        """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
         if (before := self.snapshot.untouched_record) is not None:
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 

@@ -159,7 +159,7 @@ class Resync:
         self.running = RunningWork("resync from the log")
         try:
             log_token, token = _token(), _token()
-            # Announce the stream first. That tells the target to replace its receiving process before the resync.
+            # Send the stream's token first. Then the target replaces its receiving process before the resync.
             self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
             self._peer.say({KIND: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape})
             async with self._awaited(log_token):
@@ -214,7 +214,7 @@ class Resync:
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
-        # Announce the new stream first, so that the peer does not take the end of the old stream for a failure.
+        # Send the new token first, so that the peer does not take the end of the old stream for a failure.
         self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
         if anew:
             await primary.end_stream()

@@ -13,7 +13,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`)
 
-An announcement's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`.
+A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
-"""At most this many announcements wait for their connection, and this many connections for their announcement."""
+"""At most this many tokens wait for their connection, and this many connections wait for their token."""
 
 
 class SecondarySide:
-    """Takes connections that the primary has announced, and gives each to the receiving child process.
+    """Takes the connections that the primary has told it to expect, and gives each to the receiving child process.
 
-    A connection and its announcement have the same token. Either may arrive first.
+    The primary sends a token in a message, and again on the new connection. Either may arrive first.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class SecondarySide:
         peer.on_socket = self._on_socket
 
     def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
-        """A connection has come. If too many wait for their announcement, close the oldest."""
+        """A connection has come. If too many wait for their token, close the oldest."""
         self._unmatched[token] = (kind, sock)
         while len(self._unmatched) > _MOST_WAITING:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
@@ -115,7 +115,7 @@ class SecondarySide:
         self._start_if_complete(message["token"])
 
     def _take_names(self, message: Message) -> None:
-        """The primary sends some of the paths that the next announced pass compares."""
+        """The primary sends some of the paths that the next pass compares."""
         while len(self._names) >= _MOST_WAITING:
             self._names.pop(next(iter(self._names)))
         self._names.setdefault(message["token"], []).append(message["paths"])

@@ -90,7 +90,7 @@ class CopySnapshot:
             self._begin(self._remove)
 
     def record_written(self, record: MirrorRecord) -> None:
-        """The agent has written `record`. If the copy is whole again, remove the snapshot."""
+        """The agent has written `record`. If the copy is consistent again, remove the snapshot."""
         if not record.consistent:
             return
         self.begin_change()
@@ -104,7 +104,7 @@ class CopySnapshot:
         self._awaited = None
 
     async def make(self, record: MirrorRecord | None) -> bool:
-        """Make a snapshot of the copy, which `record` describes. If `record` is None, the copy is not whole: make none.
+        """Make a snapshot of the copy that `record` describes. None: the copy is not consistent, so make none.
 
         Returns whether the resync may begin. False: the snapshot is still being made. The result is also True if no
         snapshot can be made, because the resync is more important.

@@ -103,7 +103,7 @@ def _newer(agent: Agent) -> str | None:
 
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
-    """Tell people whether a half-synced copy has a snapshot of its last whole state."""
+    """Tell people whether a half-synced copy has a snapshot of its last consistent state."""
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:

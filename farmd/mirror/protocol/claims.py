@@ -77,7 +77,7 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
     """The arbiter denied a primary's claim. The primary steps down, unless the peer cannot have taken over."""
     if claim.forced and state.gate is AckGate.ALONE:
-        # The peer has no whole copy. Only the claim's epoch was too low, so claim again above the register's epoch.
+        # The peer has no consistent copy. Only the claim's epoch was too low, so claim again with a higher epoch.
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
         return
     state.persist(claim=None)
@@ -230,7 +230,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
-    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no whole copy.
+    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no consistent copy.
 
     The arbiter denies even this claim if the register's epoch is not lower. The node then calls this again with the
     `register` of that denial, and the new claim has a higher epoch.

@@ -102,8 +102,8 @@ class StartReceiving:
 
     A resync from the log begins with what this node's own activity log names.
 
-    `before` is the node's record from before the resync; None if the copy was not whole. If receiving stops before the
-    copy has changed, the event CopyIsIntact hands that record back to the core.
+    `before` is the node's record from before the resync; None if the copy was not consistent. If receiving stops before
+    the copy has changed, the event CopyIsIntact hands that record back to the core.
     """
 
     session: int

@@ -5,7 +5,7 @@
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
 counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
-resync overwrites. *Whole* (the field `consistent`): the copy holds the data as they were at one moment. Such a copy may
+resync overwrites. *Consistent*: the copy holds the data as they were at one moment. Such a copy may
 still be older than the peer's.
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
@@ -19,9 +19,9 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 
 **Rules.**
 
-1. *Record.* Each node keeps durably: the generation of its data, whether its copy is whole, an open claim, the
+1. *Record.* Each node keeps durably: the generation of its data, whether its copy is consistent, an open claim, the
    bases of its activity log (rule 9), and its history.
-2. *Start.* A node becomes primary only if its copy is whole, the register names its generation, and the arbiter
+2. *Start.* A node becomes primary only if its copy is consistent, the register names its generation, and the arbiter
    grants its claim of a new generation. Only an order with `--accept` overrules this.
 3. *Alone.* A primary that loses its peer acknowledges nothing until the arbiter has granted a new claim. Before the
    node sends the claim, it records that the peer may be stale. If the claim is denied, the other node took over: the
@@ -31,7 +31,7 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
    target records that its copy is not to be trusted. The target may have been a primary that crashed while it wrote, so
    the resync also covers what the target's activity log names.
 6. *End of a resync.* When nothing is left to send, the primary first stops acknowledging without the peer, and then
-   says `Done`. The target flushes, records that it is whole, clears its activity log, and then answers.
+   says `Done`. The target flushes, records that it is consistent, clears its activity log, and then answers.
 7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
    histories are shown, and the administrator gives up one copy.
 8. *Claims* are durable before they are sent. They are repeated unchanged until the arbiter answers.

@@ -126,7 +126,7 @@ class CopyTouched:
 
 @dataclass(frozen=True, slots=True)
 class CopyIsIntact:
-    """A resync was interrupted, but the copy is whole. `record` describes the copy as it is now."""
+    """A resync was interrupted, but the copy is consistent. `record` describes the copy as it is now."""
 
     record: MirrorRecord
     from_snapshot: bool

@@ -91,7 +91,7 @@ def relation(mine: Generation, my_history: History, theirs: Generation, their_hi
 def newer(mine: Generation | None, theirs: Generation | None) -> str:
     """Which copy has data that the other lacks: `this`, `peer` or `neither`.
 
-    Pass None for a copy that is not whole. The copies must not have diverged.
+    Pass None for a copy that is not consistent. The copies must not have diverged.
     """
     here, there = (0 if one is None else one.epoch for one in (mine, theirs))
     return "neither" if here == there else "this" if here > there else "peer"

@@ -41,7 +41,7 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
-    """How this node's copy relates to the peer's. A copy that is not whole is behind: it has nothing to lose."""
+    """How this node's copy relates to the peer's. A copy that is not consistent is behind: it has nothing to lose."""
     if not theirs.consistent and mine.consistent:
         return Relation.AHEAD
     if not mine.consistent and theirs.consistent:

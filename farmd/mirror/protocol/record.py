@@ -34,7 +34,7 @@ _CAUSES = tuple(Cause)
 class MirrorRecord:
     """The durable state of one node.
 
-    Invariants: a node whose copy is not whole is never primary. The activity log covers everything in which this
+    Invariants: a node whose copy is not consistent is never primary. The activity log covers everything in which this
     copy may differ from a copy that has `generation` or one of `bases`.
     """
 

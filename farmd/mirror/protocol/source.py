@@ -24,7 +24,7 @@ def why_no_resync(state: MirrorState) -> str:
             f"the disk of this copy failed, so {peer}'s is left as it is. If the files here are intact, run "
             "`farmctl mirror resync NAME` here. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with "
-            "--accept stale"  # Only the peer knows whether it has a whole snapshot. Without one its refusal says more.
+            "--accept stale"  # Only the peer knows whether it has a snapshot. Without one its refusal says more.
         )
     if theirs is not None and theirs.full and theirs.consistent:
         return (

@@ -15,7 +15,7 @@ _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY,
 
 
 def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
-    """Become the peer's target. The record says that the copy is not whole before anything overwrites it."""
+    """Become the peer's target. The record says that the copy is not consistent before anything overwrites it."""
     if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
@@ -32,14 +32,14 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
 
 
 def on_done(state: MirrorState, message: Done) -> None:
-    """The primary has sent everything. Flush this copy first: it counts as whole only when it is durable."""
+    """The primary has sent everything. Flush this copy first: it counts as consistent only when it is durable."""
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         state.done_to_confirm = message
         state.flush()
 
 
 def on_flushed(state: MirrorState) -> None:
-    """The copy is durable: record that it is whole, and only then clear the activity log."""
+    """The copy is durable: record that it is consistent, and only then clear the activity log."""
     done = state.done_to_confirm
     if done is None or state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         return
@@ -80,7 +80,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 
 
 def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
-    """This copy is whole: a resync had not changed it yet, or the agent has restored it from its snapshot.
+    """This copy is consistent: a resync had not changed it yet, or the agent has restored it from its snapshot.
 
     The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
     that was restored from a snapshot, so the next resync of such a copy compares everything.

@@ -4,9 +4,9 @@
 Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
-The caller must record the target as not whole before that pass, and as whole only after it. Nothing else may write to
-the target meanwhile. The source may be in use: a file that changes while it is read is read again, and reported if it
-changes each time.
+The caller must record the target as not consistent before that pass, and as consistent only after it. Nothing else may
+write to the target meanwhile. The source may be in use: a file that changes while it is read is read again, and
+reported if it changes each time.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 
 A hostile primary cannot reach anything else: no path is opened through a symlink or onto another mount, and contents
 are written to regular files only. During the resync the copy is a mixture of old and new files. Only the core decides
-when it is whole again.
+when it is consistent again.
 """
 
 from __future__ import annotations
