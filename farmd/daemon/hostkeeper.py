@@ -175,7 +175,7 @@ class HostKeeper(Part):
         effect = "switches bring clients' packets there, not to the nodes"
         if self._has_moved:
             spare = self._config.virtual_mac.hex(":")
-            effect = f"VIPs are at {spare} until the switches have forgotten that host's port"
+            effect = f"VIPs are at {spare} for now, and move back when the switches have forgotten that host"
         who = list(self._impostors.now())
         if self._has_moved and not who:  # The move proves that there is such a host, though this node has not seen it.
             who = ["a host"]
