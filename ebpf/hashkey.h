@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// What user space computes once from the cluster's key. It puts this into the tables, so that the filter need not compute
-// it.
+// What user space computes once from the cluster's key. It puts this into the tables, so that the filter need not
+// compute it.
 #ifndef FARM_HASHKEY_H
 #define FARM_HASHKEY_H
 

@@ -19,7 +19,7 @@ struct job {
 	const char *data;
 	char name[4096], second[4096]; // `second` may be a symlink's target, which is a path
 	struct bound_inode *on, *other;
-	int fd; // of `on`
+	int fd; // descriptor of the inode `on`
 };
 
 typedef int step(struct job *job);

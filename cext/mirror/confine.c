@@ -131,7 +131,7 @@ static int filter_calls(int root)
 
 struct place {
 	char path[4096];
-	char link[4096]; // where it leads to if it is a symbolic link
+	char link[4096]; // the target, if `path` is a symbolic link
 	int fd;
 };
 
@@ -221,7 +221,7 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 
 	if (!code) {
 		doing = "making a bind mount of the replicated directory";
-		// A root over several directories already consists of such copies.
+		// A root over several directories already consists of detached bind mounts.
 		code = has_parts(config->root) ? 0 : replace_with_copy(config->root);
 	}
 	if (!code && config->receiver_folder >= 0)

@@ -38,7 +38,7 @@
 #define NAME_BUCKETS  (1 << 17)
 
 struct reported {	   // what events have reported of one inode
-	bool inode, whole; // its attributes; all of it
+	bool inode, whole; // reported: its attributes; the whole file
 	struct extent_set extents;
 };
 
@@ -90,8 +90,8 @@ struct op {
 	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
 	// threads have written.
 	atomic_int waits;
-	atomic_int error;    // of the first thing that failed
-	struct inode *entry; // the inode in the reply; op_done() takes its look-up back if the reply fails
+	atomic_int error;    // errno of the first step that failed
+	struct inode *entry; // the inode in the reply; if the reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
 	bool sync;
 	uint32_t size;
@@ -158,8 +158,8 @@ struct mirror {
 	uint64_t moved_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer's disk is slow, and an event said so
 	bool full;			// the peer's disk is full, and an event said so
-	uint64_t full_ns;		// since when the peer has said so
-	uint64_t full_heard_ns;		// when it said so last: several times a second while it waits for room
+	uint64_t full_ns;		// when the peer first reported its full disk
+	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second
 	bool threads_on;
 	struct chunk *queue, *queue_last;
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision

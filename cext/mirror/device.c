@@ -71,7 +71,7 @@ int device_unmount(struct mirror *fs, int flags)
 		return -EINVAL;
 	if (umount2(fs->mount_point, flags | UMOUNT_NOFOLLOW))
 		return -errno;
-	fs->mount_id = UINT64_MAX; // gone
+	fs->mount_id = UINT64_MAX; // an id that no mount has, so that a second call unmounts nothing
 	return 0;
 }
 

@@ -186,7 +186,7 @@ int inode_thread_start(void)
 	// Touch a thread-local variable now. libc allocates such variables at the first access, and ends the process if
 	// memory is short. That must not happen in the middle of an operation.
 	acting_umask = 0xffff;
-	// Gives the thread its own umask. With default ACLs it decides the mode of a new inode.
+	// Gives the thread its own umask. The umask and the default ACLs decide the mode of a new inode.
 	if (unshare(CLONE_FS))
 		return -errno;
 	// Without this bit setfsuid() would drop capabilities. The kernel has already checked the caller's rights.

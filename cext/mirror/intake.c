@@ -62,8 +62,7 @@ static bool is_over(const struct receiver *receiver)
 }
 
 // Applies a frame. While the disk is full, tries the frame again until there is room or the primary drops this peer.
-// Applications on the primary wait meanwhile. No frame is skipped, so this copy stays a state that the primary's copy
-// once had, and may be promoted.
+// Applications on the primary wait meanwhile. No frame is skipped, so this copy stays consistent, and may be promoted.
 static int apply_when_room(struct receiver *receiver, struct intake *intake, const struct frame *frame,
 			   const char *payload)
 {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Operations on names that make no inode: link, unlink, rmdir, rename. Before an inode loses the name that the data
-// path knows, the peer learns its fid, so that writes to it are replicated under its other names.
+// path knows, the data path tells the peer the inode's number (fid). So later writes through the inode's other names
+// still reach the peer.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

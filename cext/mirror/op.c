@@ -36,8 +36,8 @@ struct op *op_new(struct worker *worker)
 	return op;
 }
 
-// A moving average: each new value has a weight of 1/16. If two threads do this at once, one value may be lost: no
-// harm.
+// A moving average: each new value has a weight of 1/16. If two threads update it at once, one value may be lost, which
+// hardly changes the average.
 static void average(_Atomic uint64_t *of, uint64_t ns)
 {
 	uint64_t old = atomic_load_explicit(of, memory_order_relaxed);

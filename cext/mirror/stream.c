@@ -9,7 +9,7 @@
 #include <string.h>
 #include "datapath.h"
 
-// While more frames than this are unacknowledged, every change waits. So an fsync has few frames before it.
+// While more frames than this are unacknowledged, every change waits. So an fsync never has to wait for a long queue.
 #define LAG_FRAMES  4096
 #define BATCH_BYTES 32768 // queued frames are sent at once when they exceed this size
 

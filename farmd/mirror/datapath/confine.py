@@ -46,7 +46,7 @@ def start_in_pid_namespace(
             raise KernelError("the mirror's data path", f"it gets no PID namespace ({error.strerror})", step) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
-    with ThreadPoolExecutor(1) as own:  # A thread for this call only: its later children would share the namespace.
+    with ThreadPoolExecutor(1) as own:  # A new thread, since all its later children would be in the namespace, too.
         return own.submit(start).result()
 
 

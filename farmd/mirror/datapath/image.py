@@ -71,7 +71,7 @@ class Image:
     def unmount(self) -> None:
         """Write everything and unmount the ext4. Raises KernelError while programs use it."""
         while self.is_mounted():
-            # If a program stays in the directory, `close` follows. Write now, so that little is left for it.
+            # If a program stays in the directory, `close` follows. Sync now, so that `close` has little to write.
             with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
                 libc.call("syncfs", fd)
             _umount(self._directory, 0)

@@ -95,7 +95,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
         raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
     _run("mkfs.ext4", *options, _path_of(file))
     with _opened(file) as inside:
-        (inside / _LOST).rmdir()  # Databases stumble over a folder that they cannot read. e2fsck makes it anew.
+        (inside / _LOST).rmdir()  # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
         _check_room(backing, inside)
         _copy(backing, inside)
     os.fsync(file)

@@ -76,8 +76,8 @@ def delete(folder: Path) -> None:
 def main() -> int:
     """Return the exit status: 1 after an error, with its reason on standard error.
 
-    The status is also 1 if the files are still in the image. farmd must read that in this process's last line, and
-    systemd keeps a unit for that only if it has failed.
+    The status is also 1 if the files are still in the image. farmd learns this from the last line of this process, and
+    systemd keeps that line for farmd only if the unit has failed.
     """
     try:
         return 0 if remove(Path(sys.argv[1]).resolve()) else 1

@@ -66,7 +66,7 @@ class AddressWatch:
             agent.arbiter = arbiters.make(agent.config, agent.folder, agent.files.keys)
             self._read_at_s = 0.0
             if agent.arbiter_silence() is not None:
-                agent.trouble = ""  # That text was about the old arbiter, which did not answer.
+                agent.trouble = ""  # It said that the old arbiter does not answer.
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")

@@ -7,11 +7,11 @@
 
 The core (`farmd.mirror.protocol.core`) decides and does no I/O. `Agent._step` takes one event out of the queue, asks
 the core, and carries out its commands: no two events are handled at once, and a command begins when the one before it
-has ended. What takes long (a resync, a claim, a checkpoint) is only begun. It goes on as a task, and puts an event into
-the queue when it ends.
+has ended. The loop does not wait for long work (a resync, a claim, a checkpoint). Such work runs as a task, and puts an
+event into the queue when it ends.
 
-If the peer is lost, all tasks for that connection end before the core hears of it. So nothing of one connection can
-count in the next.
+If the peer is lost, all tasks for that connection end before the core hears of it. So no late result of the old
+connection is taken for a result of the next connection.
 """
 
 from __future__ import annotations
@@ -345,7 +345,7 @@ class Agent:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # Not OSError: after that the caller must not go on and trust the log.
+        except FarmError as error:  # An OSError is not caught: the caller must stop, as the log may be wrong.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECEIVER_FOLDER)

@@ -84,7 +84,7 @@ class AgentCalls:
         Without `force`, hand over only if no program uses the files. The peer asks without `force` in case farmd does
         not run here and the application has already ended.
         """
-        with contextlib.suppress(FarmError):  # The peer asks again.
+        with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             await self._carry_out("swap", {"force": force})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
@@ -102,7 +102,8 @@ class AgentCalls:
             self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
         if verb == "application-ended":
-            if self._agent.core.phase is not MirrorPhase.PRIMARY:  # Else it came late, and the next one may run.
+            # On a primary this report is out of date: the application may have been started again since.
+            if self._agent.core.phase is not MirrorPhase.PRIMARY:
                 self._agent.old_application.has_ended()
             return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:

@@ -24,7 +24,7 @@ ANSWER_S = 30.0
 END_S = 5.0
 """Seconds that a child has to end by itself, before it is killed."""
 STOPPED_S = 10
-"""Seconds after which a child that a signal has stopped is continued. Less than ANSWER_S, so that no order fails."""
+"""The agent continues a stopped child (SIGSTOP) after this long. Less than ANSWER_S, so that no order fails."""
 _NAME = "the mirror's data path"
 _log = logging.getLogger(__name__)
 
@@ -125,7 +125,7 @@ class ChildProcess:
     async def _read(self) -> None:
         try:
             await self._line.listen(lambda event: self.on_event(event))  # The owner sets `on_event` later.
-        except Exception:  # A child that a peer has taken over may send anything.
+        except Exception:  # A hostile peer may control the child, which may then send anything.
             _log.exception("%s sent a message that the agent cannot use", _NAME)
         self.on_event({"type": "gone"})
 

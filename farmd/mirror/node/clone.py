@@ -55,8 +55,9 @@ class DirectoryClone:
                 self._copy(path, about, is_new=before is None or before[:2] != now[:2])
             is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS
             found[path] = (*now[:2], -1) if is_young else now
-        for path in self._known:  # They are gone.
-            # What was in a former folder went with it. A link in its place would lead out of the clone.
+        for path in self._known:  # The paths still listed here are gone from the source.
+            # Skip a path whose parent is no folder any more. The path was removed with that folder, and a symlink in
+            # the folder's place would lead out of the clone.
             if (above := found.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
                 remove_tree(self.place / path)
         self._known = found

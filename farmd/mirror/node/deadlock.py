@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
 
-The threads that take the kernel's requests and the agent's orders are idle in read(2), not on a lock. Such a thread
-rightly sleeps on a lock only while another thread works, or waits for the peer. The wait for the peer has a time limit.
+The threads that take the kernel's requests and the agent's orders are idle in read(2), not on a lock. Without a
+deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for the peer
+has a time limit.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class DeadlockWatch:
         """For each sleep on a lock: in how many looks no thread was at work."""
 
     def look(self) -> int:
-        """Return in how many looks one thread has slept on a lock without waking, while no thread was at work."""
+        """Return the longest present sleep on a lock, counted in calls that found no thread at work."""
         sleeps, is_at_work = [], False
         with suppress(OSError):  # A thread has ended. Then the process was not idle.
             for thread in self._tasks.iterdir():

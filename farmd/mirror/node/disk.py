@@ -28,7 +28,7 @@ A hostile receiver can put anything there. So others follow no name in it, and o
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _NO_INODES = 100
-"""With fewer free inodes, too, or 1 % on a small disk. Btrfs has no such limit, and reports 0 of 0."""
+"""With fewer free inodes a disk counts as full; a small disk below 1 %. Btrfs has no limit, and reports 0 of 0."""
 _LOOK_S = 1.0
 
 

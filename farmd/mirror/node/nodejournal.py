@@ -89,7 +89,7 @@ class NodeJournal:
 
     def distrust(self) -> None:
         """Flag the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
-        with suppress(FileExistsError):  # Whatever the receiver has put there counts as the flag, and is not opened.
+        with suppress(FileExistsError):  # Any file of that name counts. Do not open it: the receiver may be hostile.
             os.mknod(self._untrusted)
         for memo in self._untrusted.parent.glob("checksum*"):
             memo.unlink()

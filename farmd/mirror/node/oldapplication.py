@@ -22,7 +22,7 @@ class OldApplication:
 
     def __init__(self, peer: MirrorPeer) -> None:
         self.may_run = True
-        """From this agent's start, and from each promotion, until farmd says that it has ended."""
+        """True from this agent's start and from each promotion, until farmd says that the application has ended."""
         self._peer = peer
         self._said_in_session: int | None = None
         """The session in which the peer has said that its old application may still run."""

@@ -95,7 +95,7 @@ class PrimarySide:
         """Mount the directory for applications. Raises FarmError."""
         child = await self._take_child()
         child.on_event = lambda event: self._on_event(child, event)
-        # Longer than changes may wait for the peer's disk, then for the arbiter, and for the last round of a resync.
+        # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's last round.
         child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
         settings = {
             "backing": through(self._root),

@@ -146,7 +146,7 @@ class Receiving:
         except (FarmError, OSError) as error:
             return passed | {"error": reason_and_file(error)}
         finally:
-            connection.close()  # `stop` ends the resync through it
+            connection.close()  # kept open until now, so that `stop` could abort the resync
 
     # ---- the stream ----
 

@@ -268,7 +268,8 @@ class SecondarySide:
 
         answer = await self._answer_after(message["token"], sock, begin)
         if os.strerror(errno.EIO) in answer.get("error", ""):
-            # The same resync would fail again, for ever. A comparison of everything writes bad blocks anew.
+            # Every resync from the log would fail at the same bad block. So flag the copy: the next resync then
+            # compares everything, and overwrites that block.
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 

@@ -46,7 +46,7 @@ _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
 _REST = 20
-"""After a check of the snapshot, `look` makes no further check for this many times as long as that one took."""
+"""Limits the cost of `look`: after a check of the snapshot that took one second, it rests for this many seconds."""
 
 
 class CopySnapshot:
@@ -95,7 +95,7 @@ class CopySnapshot:
             return
         self.begin_change()
         if record.generation == self._awaited:
-            return  # The copy is unchanged, and the next try needs this snapshot. A new one would be late again.
+            return  # Keep the snapshot for the resync's next try: making a new one would take too long again.
         self.lost = ""
         if self._path.exists() or self._awaited is not None:
             self._path.unlink(missing_ok=True)

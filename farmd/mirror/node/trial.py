@@ -61,7 +61,7 @@ def main() -> None:
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)
     lock = os.open(folder / "trial.lock", os.O_RDWR | os.O_CREAT, 0o600)
-    fcntl.flock(lock, fcntl.LOCK_EX)  # Until this process ends.
+    fcntl.flock(lock, fcntl.LOCK_EX)  # The lock is held until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
     _throw_away(config)
     result: dict[str, Any] = {"good": False, "seconds": 0.0, "said": "the trial was interrupted"}

@@ -164,7 +164,7 @@ class Verify:
 
 
 class MirrorEventType(StrEnum):
-    """Kinds of the events that people and scripts are told of. These are not the core's inputs in `events`."""
+    """Kinds of events for people and scripts, as in `farmctl events`. The module `events` has the core's inputs."""
 
     STARTED = "mirror.started"
     PRIMARY = "mirror.primary"

@@ -49,7 +49,7 @@ class MirrorRecord:
     peer_stale: bool = False
     """The peer may lack writes that were acknowledged here."""
     claim: Claim | None = None
-    """A claim that the arbiter has not answered."""
+    """The open claim: see `claims`."""
     bases: frozenset[Generation] = frozenset()
     """See rule 9 in `core`."""
     history: History = ()

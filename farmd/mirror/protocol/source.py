@@ -24,7 +24,7 @@ def why_no_resync(state: MirrorState) -> str:
             f"the disk of this copy failed, so {peer}'s is left as it is. If the files here are intact, run "
             "`farmctl mirror resync NAME` here. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with "
-            "--accept stale"  # Only the peer knows whether it has a snapshot. Without one its refusal says more.
+            "--accept stale"  # If the peer has no snapshot, it refuses this order and names the right one.
         )
     if theirs is not None and theirs.full and theirs.consistent:
         return (

@@ -100,7 +100,8 @@ def on_touched(state: MirrorState, path: str) -> None:
     A node that follows no primary stays promotable, because it may hold the only copy of the data.
 
     A primary steps down. The kernel caches its mount's names, sizes and contents for ever, so programs would read what
-    the disk no longer has. And a resync would overwrite the peer's untouched copy before anybody has chosen.
+    the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a person has chosen which
+    copy counts.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)

@@ -94,7 +94,7 @@ class LogResync:
                     "folders are nested too deeply for a resync from this log",
                     "Everything is compared",
                 ) from error
-            if isinstance(error, OSError) and error.errno == errno.EIO:  # A comparison names what cannot be read.
+            if isinstance(error, OSError) and error.errno == errno.EIO:  # A full comparison names the bad files.
                 raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({reason(error)})"
@@ -223,7 +223,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 if extent.kind is ExtentKind.WHOLE:
                     paths.add(found.path)
                 elif not stat.S_ISREG(found.st.st_mode):
-                    # Only its attributes may differ. As one of `paths` a directory would be sent with all below it.
+                    # Only the directory's attributes may differ. Listed in `paths`, it would be sent with all below it.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])

@@ -7,9 +7,9 @@ application writes. Otherwise the rate falls: the slower the applications are, t
 then skips a sample, because data queued at the old rate still delays applications. The rate stays between floor and
 ceiling, so a resync always ends.
 
-The controller measures the applications' usual latency before the resync, and again when the rate has been low for a
-while. Applications may be slower because they have more work: a resync that waited for their old speed would wait for
-ever. DRBD's dynamic resync controller has the same aim.
+The controller measures the applications' usual latency before the resync. It measures again when the rate has been low
+for a while, because applications may have become slower by their own load. They would then never reach their old speed,
+and the rate would never rise. DRBD's dynamic resync controller has the same aim.
 """
 
 from __future__ import annotations

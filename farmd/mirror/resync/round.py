@@ -187,7 +187,7 @@ class RoundSender:
             self._send_path(join(path, name))
 
     def _send_suspect_folder(self, path: bytes) -> None:
-        """Send the names in a directory and its small files. Its directories and large files are other extents."""
+        """Send the names in a directory and its small files. Subdirectories and large files have their own extents."""
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
         if names is None:
             return
