@@ -18,7 +18,7 @@ from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.messages import Ask
-from farmd.cluster.protocol.requests import Depart, Drain, Ready, RequestId
+from farmd.cluster.protocol.requests import RequestId
 from farmd.cluster.protocol.settings import Orders
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
