@@ -10,7 +10,8 @@
 // that has their names. Calls `made` for each new directory; `replaced`: something else was there. -1 and errno.
 typedef void (*folder_made)(void *context, const char *folder, int replaced);
 int apply_folder(int root, const char *folder, struct scratch *scratch, folder_made made, void *context);
-// Deletes a name and all below it. Does not enter other mounts: EBUSY or EXDEV.
+// Deletes `name` and all below it. `folder` is the open directory that holds it, and `path` is that directory's path.
+// Does not enter other mounts: EBUSY or EXDEV.
 int apply_delete(int root, int folder, const char *path, const char *name, int is_folder, struct scratch *scratch);
 // Makes a new entry: an empty file, a directory, symlink, device, FIFO or socket.
 int apply_make(int folder, const struct entry_message *wanted);

@@ -190,7 +190,7 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags)
 	struct folder *folder = listing->folder;
 	int result = 0;
 
-	if (flags & ENTRIES_GONE) {
+	if (flags & ENTRIES_GONE) { // cuts the path down to the parent's, whose next listing deletes the directory
 		char *slash = strrchr(folder->path, '/');
 
 		if (!*folder->path)

@@ -35,7 +35,7 @@ struct pool {
 	unsigned int started, idle, closed;
 	void **items; // a ring
 	size_t first, count, room;
-	size_t limit;	// items in the queue above which a push waits; 0: none
+	size_t limit;	// a push waits while so many items are in the queue; 0: no limit
 	int last_first; // take the newest item first, which keeps the queue of a tree walk short
 	pool_work work;
 	void *context;

@@ -16,7 +16,8 @@ int scan_open(int folder, const char *name)
 	return fd < 0 && errno == EPERM ? openat(folder, name, flags) : fd;
 }
 
-// The entry cannot be read: the target keeps its own. -1 and errno if the entry has only vanished or changed its type.
+// The entry cannot be read: the target keeps its own. -1 and errno if the entry has only vanished or changed its type,
+// or with EAGAIN: an attribute changed while it was read, or a program has a lease on the file.
 static int skip(struct examined *found, int code)
 {
 	if (code == ENOENT || code == ELOOP || code == EAGAIN) {

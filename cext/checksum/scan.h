@@ -31,7 +31,7 @@ struct examined {
 };
 
 // Reads an entry, but not the contents that the memo proves unchanged. `all`: reads attributes and a symlink's text
-// even if the memo proves them unchanged. 0, or -1 and errno if the name vanished or changed its type meanwhile.
+// even if the memo proves them unchanged. 0, or -1 and errno if the entry is changing: see skip() in scan.c.
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
 	    struct examined *found);
 // Opens a file for reading, without a new access time where that is allowed.

@@ -150,7 +150,7 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 	if (exclude_child(run->options->excluded, listing->scan.folder, entry->name))
 		return 0;
 	if (examine(&listing->scan, folder, entry, 1, scratch, &found))
-		return 0; // it vanished or changed its type just now: the list goes without it
+		return 0; // it is changing just now (skip() in scan.c): the list goes without it
 	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
 		  found.target, found.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {

@@ -71,9 +71,9 @@ struct target {
 	struct channel channel;
 	struct pool scanners, hashers;
 	struct scratch scratch;		   // of the thread that talks to the source
-	pthread_mutex_t lock;		   // guards `todo`
+	pthread_mutex_t lock;		   // guards `todo` while the scanners compare directories
 	struct todo todo, again;	   // to be listed in this round; in the next round
-	unsigned int round;		   // counts the listings of directories that change; not a round of a resync
+	unsigned int round;		   // 0, then one more each time `again` becomes `todo`; not a round of a resync
 	struct hashset made;		   // directories that this run made; their metadata are not reported
 	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
 	struct slot slots[WINDOW];

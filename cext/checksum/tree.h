@@ -40,7 +40,8 @@ struct entry {
 	struct local local;
 };
 
-// Opens a directory for reading. -1 and errno; EXDEV: it is behind a mount or outside; ELOOP: behind a symbolic link.
+// Opens a directory for reading. -1 and errno; EXDEV: it is behind a mount or outside; ENOTDIR: also if it is a
+// symbolic link, or behind one.
 int tree_open_folder(int root, const char *folder);
 int tree_open_file(int root, const char *path, int flags);
 // 0, or -1 and errno.

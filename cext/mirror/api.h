@@ -157,7 +157,7 @@ struct receiver_config {
 	int backing;
 	int fd;
 	struct mirror_tls *tls;
-	int stop_fd; // the receiver ends when this is readable
+	int stop_fd; // if this is readable, the receiver ends when it next waits for frames or for room
 	uint64_t stream_id;
 	uint64_t epoch;
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
@@ -165,7 +165,7 @@ struct receiver_config {
 };
 
 struct receiver_result {
-	int code;     // 0: the primary closed the stream; else errno
+	int code;     // errno; 0 if the primary closed the stream, or `stop_fd` ended it
 	uint64_t seq; // the last frame that was applied
 	char text[160];
 };

@@ -49,7 +49,7 @@ static int drop_capabilities(void)
 	for (size_t i = 0; i < sizeof(kept_capabilities) / sizeof(*kept_capabilities); i++)
 		if (kept_capabilities[i] != CAP_SYS_RESOURCE || prctl(PR_CAPBSET_READ, CAP_SYS_RESOURCE) == 1)
 			wanted |= 1ull << kept_capabilities[i];
-	// The receiver changes its file system user with every frame, and must not lose its capabilities by that.
+	// The receiver changes its file system user to make an inode, and must not lose its capabilities by that.
 	if (prctl(PR_SET_SECUREBITS,
 		  SECBIT_NO_SETUID_FIXUP | SECBIT_NO_SETUID_FIXUP_LOCKED | SECBIT_NOROOT | SECBIT_NOROOT_LOCKED))
 		return -errno;
@@ -129,7 +129,7 @@ static int filter_calls(int root)
 	return callfilter_install(&copy);
 }
 
-struct place {
+struct place { // a path of the host that stays visible in the cage
 	char path[4096];
 	char link[4096]; // the target, if `path` is a symbolic link
 	int fd;

@@ -54,8 +54,9 @@ struct inode {
 	uint64_t bound;			      // id of the stream in which the peer knows `fid`
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
-	atomic_int path_fd; // O_PATH, or -1: opened by handle when needed. adopt() sets it once; others only use it
-	atomic_int uses;    // counts reads and writes; after many, inode_open() keeps the file open
+	// O_PATH unless `is_open`; -1: opened by handle when needed. adopt() sets the number once.
+	atomic_int path_fd;
+	atomic_int uses; // counts reads and writes; after many, inode_open() keeps the file open
 	// `path_fd` can read and write. inode_open() stores this flag after `path_fd`, and loads it before `path_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
@@ -227,7 +228,7 @@ struct change {
 	uint64_t checkpoint;
 };
 void stream_change(struct mirror *fs, struct change *change);
-// Whether the peer lacks this file: it had no name when the stream began, so the resync did not copy it.
+// Whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its fid.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
 // The rest with stream_lock held.
 void stream_change_locked(struct mirror *fs, struct change *change);

@@ -6,9 +6,9 @@
 // event covers its names and the small files in it, so making a thousand files costs one event. After a crash
 // everything that coarse events named is compared.
 //
-// *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was renamed or got a further
-// name. They come in addition while the peer is away, and no change waits for them. If this node did not crash, a
-// resync sends only what the fine events name.
+// *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was truncated, renamed or got
+// a further name. They come in addition while the peer is away, and no change waits for them. If this node did not
+// crash, a resync sends only what the fine events name.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name
@@ -108,7 +108,8 @@ static void report_by_kind(struct mirror *fs, int kind, struct inode *inode, boo
 		report_range_once(fs, inode, coarse, offset, length);
 }
 
-// Reports what a change will touch. Returns the number of the event for which it must wait. stream_lock held.
+// Reports what a change will touch. Returns the number of the newest event that must be confirmed, whichever change
+// caused it: an earlier change may have reported this extent, and may still be waiting. stream_lock held.
 static uint64_t report_change(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
 {
 	bool grew = false, small = kind != MIRROR_EVENT_NAMES && is_small(fs, inode, offset + length, &grew);

@@ -54,7 +54,8 @@ void do_read(struct worker *worker)
 	      got < 0 ? 0 : (size_t)got);
 }
 
-// Whether the caller is in the file's group. Then the set-group-ID bit may stay, unless the group may execute the file.
+// Whether the file's group is the caller's own; the request does not name the caller's further groups. Then the
+// set-group-ID bit may stay, unless the group may execute the file.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;

@@ -130,7 +130,8 @@ int inode_link(int fd, int dir, const char *name)
 {
 	int done = or_errno(linkat(fd, "", dir, name, AT_EMPTY_PATH));
 
-	// A file of O_TMPFILE has no link yet, and may get its first one only through /proc.
+	// Without CAP_DAC_READ_SEARCH the kernel may answer AT_EMPTY_PATH with ENOENT. The way through /proc needs no
+	// capability.
 	if (done != -ENOENT)
 		return done;
 	return or_errno(linkat(AT_FDCWD, proc_path(fd).text, dir, name, AT_SYMLINK_FOLLOW));

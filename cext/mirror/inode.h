@@ -26,15 +26,16 @@ static inline int or_errno(long value)
 int inode_lookup(int dir, const char *name, int flags);
 int handle_of(int fd, int part, struct mirror_handle *handle);
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags);
-// For the cage: from now on handle_open() uses the descriptors of `parts`, not its caller's for the same directories.
+// From now on handle_open() ignores its own argument `parts`, and uses these. In the cage (confine.c) only their
+// descriptors may open a handle.
 void handles_open_through(const struct parts *parts);
 // The part in which the inode is. 0: the root of several directories, or anything in a single one.
 static inline int handle_part(const struct mirror_handle *handle)
 {
 	return (int)(handle->type >> PART_SHIFT);
 }
-// Opens a file to read or write it. `path`: an O_PATH descriptor of the file, or -1. A file that has lost its last name
-// can be opened only with `path`.
+// Opens a file to read or write it. `path`: an O_PATH descriptor of the file, or -1. It serves if the file system calls
+// the handle stale, as some do when the file has lost its last name.
 int handle_open_data(const struct parts *parts, const struct mirror_handle *handle, int path, int flags);
 // As inode_lookup with O_PATH. But if `dir` is the root of several directories, `name` may be a part (parts.h).
 int inode_enter(const struct parts *parts, int part, int dir, const char *name);

@@ -7,7 +7,8 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// At most so many inodes are kept open. Any other is opened by its handle for each operation (about 1.5 us).
+// Look-ups keep at most so many inodes open. Any other is opened by its handle for each operation (about 1.5 us). Files
+// that are used often may exceed this by half, and files that lose their name are always kept open.
 #define OPEN_PATHS 32768
 
 // A file stays open after this many reads and writes. Before that it is closed after each of them, because file systems

@@ -46,7 +46,7 @@ int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver 
 void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
-	if (ms) { // Waits for the change that is under way.
+	if (ms) { // Waits for the reader, which holds this lock also while it waits for frames or for room.
 		HOLD_LOCK(&applying);
 	}
 }

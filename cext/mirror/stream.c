@@ -266,9 +266,9 @@ static int payload_of(struct change *change, struct iovec parts[3])
 	return count;
 }
 
-// Whether the peer can be told about this inode. If the inode lost its last name before this stream began, the peer
-// neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data path
-// does not know (unknown_names.c), this drops the peer, and a resync must send the change.
+// Whether the peer can be told about this inode. If the inode lost its last name before the peer learned its fid, the
+// peer neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data
+// path does not know (unknown_names.c), this drops the peer, and a resync must send the change.
 static bool reachable(struct mirror *fs, struct inode *inode)
 {
 	stream_bind(fs, inode);

@@ -10,7 +10,7 @@
 #include "../congestion.h"
 #include "transport.h"
 
-// Bytes: enough for a write of 1 MiB, so that its worker never waits for the network.
+// Bytes: enough for a write of 1 MiB, so that its worker need not copy a part into the queue (stream.c).
 #define SOCKET_BUFFER (4 << 20)
 
 void transport_prepare(int fd)

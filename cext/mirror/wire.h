@@ -79,8 +79,8 @@ struct frame {
 enum ack_kind {
 	ACK_APPLIED = 1, // everything up to seq is in the secondary's file system
 	ACK_DURABLE,	 // the same, and the sync that is frame seq is on the secondary's disk
-	ACK_ERROR,	 // frame seq failed with `code`; the secondary applies nothing more
-	ACK_ALIVE	 // nothing new, but the secondary lives: its disk is slow, or full if there is a `code`
+	ACK_ERROR,	 // frame seq failed with `code`, and the primary must end the stream
+	ACK_ALIVE	 // nothing new, but the secondary lives. With a `code`: it waits for room on its disk
 };
 
 // Times are nanoseconds since 1901-12-13, the earliest time that file systems know. 64 bits reach to the year 2486.
