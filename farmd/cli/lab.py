@@ -104,7 +104,7 @@ def _package_files(packages: Sequence[str]) -> list[Path]:
     """Those that are files. Raises BadRequest if one is missing."""
     files = [Path(one) for one in packages if one.endswith(".deb")]
     if missing := next((file for file in files if not file.is_file()), None):
-        raise BadRequest("--package", f"there is no file {missing}", "`make deb` builds farmd's")
+        raise BadRequest("--package", f"there is no file {missing}", "Check the path; `make deb` writes into dist/")
     return files
 
 

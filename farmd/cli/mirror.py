@@ -305,8 +305,8 @@ def verify(
         cause = f"{result['differences']} files differ, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             step = (
-                f"Do not resync: the other node may have the only good copy. Go there with `farmctl mirror swap {name}`"
-                ", see `dmesg` here, and then run `verify --repair` there"
+                f"Do not resync: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
+                f", see `dmesg` here, and then run `farmctl mirror verify {name} --repair` there"
             )
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
         raise Unhealthy(f"mirror {name}", cause, "Run it with --repair, or `farmctl mirror resync` on the primary")

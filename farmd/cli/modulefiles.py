@@ -123,7 +123,7 @@ def add(
     """Add a module to the farm, and start it on all servers.
 
     It replaces a module of the same name, whose files are kept: see `farmctl module undo`. To see beforehand what will
-    happen, run `farmctl module check`.
+    happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """
     from farmd.config import modulestore
     from farmd.config.modulefolder import MODULES, load_any
@@ -249,7 +249,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
         return ""
     name, has_data = module["name"], copy.get("generation", "0") != "0"
     if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
-        step = f"Start it. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
+        step = f"Start that server. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
         raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
     is_new = copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
     then = _out_of_image(copy) if copy.get("image_bytes") and not is_new else ""

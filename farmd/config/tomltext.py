@@ -19,7 +19,7 @@ MAX_BYTES = 1 << 20
 """A farm.toml with 64 members and 1000 rules has about 150 kB."""
 
 
-def read_text(path: FilePath, missing: str = "Write one, or name another with --config.") -> str:
+def read_text(path: FilePath, missing: str = "Write one, or name another file.") -> str:
     """The text of a configuration file. Raises ConfigError for one that cannot be read, is too long or is not UTF-8."""
     try:
         with path.open("rb") as file:

@@ -172,7 +172,7 @@ class DaemonBackend(ServerBackend):
 
     async def _go_on_alone(self, target: Member) -> Operation:
         if target.id != self._config.me.id:
-            step = f"Run it on {target.name}, or add --node {target.name}"
+            step = f"Run it on {target.name}, or run `farmctl --node {target.name} ready {target.name} --alone`"
             raise Refused(f"{target.name} alone", "only that server itself takes this order", step)
         await self._engine.go_on_alone()
         text = f"{self.name} goes on without the voters that are lost"

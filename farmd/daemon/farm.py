@@ -185,7 +185,7 @@ class LocalFarm:
         if there.get(self._config.me.id) and fingerprint(newest.config) != fingerprint(self._config):
             cause = "this node would leave the farm and join again, which resets its connections"
             step = (
-                "Run `farmctl drain` first. To change all servers in one step, see `farmctl diff` and `farmctl apply`"
+                "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl diff` and `farmctl apply`"
             )
             raise Refused(str(newest.config.path), cause, step)
         stay = {member.id for member in newest.config.members}

@@ -126,7 +126,7 @@ class HostKeeper(Part):
             *head, last = self._usual_mac
             another = bytes((*head, last ^ 2)).hex(":")
             found.append(
-                (_DEAF, f'Write virtual_mac = "{another}" below [farm], run `farmctl apply`; see docs/delivery')
+                (_DEAF, f'Write virtual_mac = "{another}" below [farm] in farm.toml, then run `farmctl apply`')
             )
         return PartStatus(services, [ProblemData(severity="error", text=text, next_step=step) for text, step in found])
 

@@ -100,7 +100,7 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
 def _step(config: FarmConfig, group: str) -> str:
     if any(module.name == group and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl module show {group}` there"
-    return "Start another node first"
+    return "First start another node, or give one clients again with `farmctl ready NODE`"
 
 
 def _refuse_minority(config: ClusterConfig, report: EngineReport) -> None:

@@ -242,7 +242,7 @@ def link_local(facts: LinkFacts) -> Finding:
     return fail(
         "link-local",
         f"{facts.name} has no IPv6 link-local address (fe80::), so new IPv6 clients get no answer from this node",
-        f"Run `ip link set {facts.name} down` and `up` again, or add one: ip address add fe80::N/64 dev {facts.name}",
+        f"Add one, with a number N that no other host has: ip address add fe80::N/64 dev {facts.name}",
     )
 
 
