@@ -182,6 +182,8 @@ def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
             there.drain(node, force=False, reason="it is removed")  # It knows which of its modules can move.
         except (DaemonUnreachable, PeerError, TimedOut):
             session.client().drain(node, force=False, reason="it is removed")
+        except Refused as error:  # The --force of `remove` means something else.
+            raise Refused(error.subject, error.cause, error.next_step.removesuffix(", or use --force")) from error
         note(f"{node} gets no new clients; its connections have {_LEAVE_S} s to end")
         _wait_state(session, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:

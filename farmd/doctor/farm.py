@@ -22,7 +22,7 @@ def vip_place(facts: VipFacts, attached: bool) -> Finding:
         return fail(
             "vip-place",
             f"{facts.address} is on {name}, so this node answers ARP for it with its own MAC and takes all clients",
-            f"Remove it there: ip address del {facts.address} dev {name}",
+            f"Remove it there: ip address flush dev {name} to {facts.address}",
         )
     if facts.on and not attached:
         return fail(

@@ -89,7 +89,7 @@ def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
         if (astray := there - {"lo"}) and config.filters:
             name = min(astray)
             cause = f"it is configured on {name}, so the kernel would tell this node's own MAC address for it"
-            found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address del {vip} dev {name}.")
+            found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
         elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
             step = "Switch it on: sysctl net.ipv6.conf.lo.disable_ipv6=0, or remove this VIP."
             found[vip] = KernelError(f"VIP {vip}", "IPv6 is switched off on lo", step)

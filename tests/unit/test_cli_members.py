@@ -9,6 +9,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -278,3 +279,12 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
     with pytest.raises(Refused):
         configuration.rollback(Session.from_environment(), 1)
     assert said[0].startswith("waiting for the servers to agree (")
+
+
+def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = MagicMock()
+    client.drain.side_effect = Refused("drain node2", "no other node would serve", "Start one, or use --force")
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    with pytest.raises(Refused) as refusal:
+        members._let_go(Session.from_environment(), member(2), leaves=True)
+    assert refusal.value.next_step == "Start one"

@@ -297,7 +297,7 @@ def test_without_its_record_remove_still_takes_the_vips_away(bench: Bench) -> No
 def test_a_vip_on_a_real_interface_is_refused(bench: Bench) -> None:
     bench.host.ip("address add 10.1.0.100/24 dev eth0")
 
-    with pytest.raises(KernelError, match=r"VIP 10\.1\.0\.100: it is configured on eth0.*ip address del"):
+    with pytest.raises(KernelError, match=r"VIP 10\.1\.0\.100: it is configured on eth0.*ip address flush"):
         bench.apply()
 
 
