@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from unittest.mock import ANY
 
 import pytest
 
@@ -25,6 +26,7 @@ from farmd.mirror.protocol.commands import (
     Disconnect,
     Flush,
     LogUnsynced,
+    MayForget,
     OrderDone,
     OrderRefused,
     Persist,
@@ -43,6 +45,7 @@ from farmd.mirror.protocol.events import (
     ClaimAnswered,
     DiskFailed,
     DiskSpace,
+    DisksSynced,
     Flushed,
     Ordered,
     PeerConnected,
@@ -716,3 +719,17 @@ def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
 def test_the_newer_copy_is_the_one_that_is_up_to_date_in_the_later_generation() -> None:
     assert [newer(G2, G1), newer(G1, G2), newer(G1, G1)] == ["this", "peer", "neither"]
     assert [newer(G1, None), newer(None, G1), newer(None, None)] == ["this", "peer", "neither"]
+
+
+def test_the_log_forgets_when_both_records_have_a_tally_that_is_two_higher() -> None:
+    node = _all_sent(_primary())
+    node.handle(0, PeerSaid(1, replace(PEER, tally=0)))
+
+    for event, tally in ((DisksSynced(1, 7), 1), (PeerSaid(1, replace(PEER, tally=1)), 2)):
+        assert node.handle(0, event) == [Persist(node.record), SendToPeer(1, ANY)]
+        assert node.record.tally == tally
+    assert node.handle(0, PeerSaid(1, replace(PEER, tally=2))) == [MayForget(1, 7)]
+
+
+def test_the_log_does_not_wait_for_a_peer_whose_release_keeps_no_tally() -> None:
+    assert _all_sent(_primary()).handle(0, DisksSynced(1, 7)) == [MayForget(1, 7)]

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import zlib
+from dataclasses import replace
 import re
 from pathlib import Path
 
@@ -62,6 +64,7 @@ RECORDS = st.builds(
     claim=st.none() | st.builds(Claim, GENERATIONS, GENERATIONS, st.sampled_from(ClaimReason), st.booleans()),
     bases=st.frozensets(GENERATIONS, max_size=MAX_BASES),
     history=st.lists(ERAS, max_size=MAX_HISTORY).map(tuple),
+    tally=U64,
 )
 
 
@@ -81,6 +84,15 @@ def test_a_record_that_is_nowhere_whole_is_an_error_and_nothing_is_nothing() -> 
     assert decode_slots(bytes(2 * SLOT_BYTES)) is None
     with pytest.raises(RecordDamaged, match="checksum"):
         decode_slots(bytes(slot) + bytes(SLOT_BYTES))
+
+
+def test_a_record_of_a_release_without_a_tally_is_read() -> None:
+    record = MirrorRecord(MIRROR, NodeId(1), Generation(1, 1), tally=0x0707070707070707)
+    slot = encode_slot(record, 1)
+    old = bytearray(slot[: slot.index(b"\7" * 8)])
+    old[10] -= 8  # the bytes of its body
+
+    assert decode_slots(bytes(old) + zlib.crc32(old).to_bytes(4, "little")) == (replace(record, tally=0), 1)
 
 
 def test_the_largest_record_fits_in_a_slot() -> None:
@@ -208,6 +220,7 @@ MESSAGES = st.one_of(
         primary=st.booleans(),
         claiming=st.booleans(),
         log_usable=st.booleans(),
+        tally=st.none() | st.integers(0, 1 << 62),
     ),
     st.builds(BecomeTarget, GENERATIONS, st.sampled_from(Plan), GENERATIONS),
     st.just(TargetReady()),

@@ -9,6 +9,7 @@ the first thread.
 
 from __future__ import annotations
 
+import itertools
 import os
 import select
 import threading
@@ -31,6 +32,8 @@ COOL_S = 5.0
 """Time between two calls of `ActivityLog.cool` while the peer is away."""
 _WAIT_S = 60.0
 """How long a caller waits for a moment between two changes."""
+_TALLY_POLL_S = 0.002
+_UNWRITABLE = "the activity log cannot be written"
 
 
 class LogKeeper:
@@ -45,13 +48,16 @@ class LogKeeper:
         failed: Callable[[str], None],
         *,
         logs_unsynced: bool = False,
+        synced: Callable[[int], None] | None = None,
     ) -> None:
         """Read the journal and start the threads. A damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `logs_unsynced`: the journal says "everything" only because of `ActivityLog.log_unsynced`.
+        `synced` gets a number when both disks are synced; the log then waits for `may_forget`. None: it does not wait.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
+        self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
         self._file = JournalFile(path, mirror)
         try:
             bitmap = self._file.read()
@@ -70,8 +76,8 @@ class LogKeeper:
         self._over = threading.Event()
         self._checkpointing = threading.Lock()
         self._checkpoint_ended = threading.Event()
-        self._is_checkpointed = False
-        """The last checkpoint succeeded."""
+        self._covered: int | None = None
+        """The last event that the running checkpoint has brought to both disks. None: not yet, or the peer is lost."""
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
         self._log.wants_dump = True
         self._log.write_to(self._file)
@@ -142,13 +148,37 @@ class LogKeeper:
         """Wait until both disks have every change made before this call. Raises KernelError if the peer is lost."""
         with self._checkpointing:
             self._checkpoint_ended.clear()
-            self._is_checkpointed = False
+            self._covered = None
             self.fs.checkpoint()
             while not self._checkpoint_ended.wait(1.0):
                 if self.fs.stats().state is not MountState.PAIRED:
                     break
-            if not self._is_checkpointed:
-                raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+            self.await_tally(lambda: self._covered is not None)
+            try:
+                with self.changing() as log:
+                    if self._covered is None:
+                        raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+                    log.checkpointed(self._covered)
+            except OSError as error:
+                self._failed(f"{_UNWRITABLE}: {reason(error)}")
+                raise KernelError("the checkpoint", _UNWRITABLE, SEE_LOG) from error
+
+    def await_tally(self, has_peer: Callable[[], bool]) -> None:
+        """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.
+
+        Raises KernelError if the peer is lost first.
+        """
+        number = next(self._sync_numbers)
+        if self._synced is not None and has_peer():
+            self._synced(number)
+            while self._may_forget < number and has_peer() and not self._over.wait(_TALLY_POLL_S):
+                pass
+        if not has_peer() or self._over.is_set():
+            raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+
+    def may_forget(self, number: int) -> None:
+        """Both nodes have raised their tally after the sync with this number."""
+        self._may_forget = max(number, self._may_forget)
 
     # ---- the thread that takes events ----
 
@@ -162,7 +192,7 @@ class LogKeeper:
                 self._take_some()
             except (OSError, FarmError) as error:
                 # This thread ends and confirms nothing more, so no change begins that the log does not name.
-                self._failed(f"the activity log cannot be written: {reason(error)}")
+                self._failed(f"{_UNWRITABLE}: {reason(error)}")
                 return
             if self._stop_read in ready:
                 break
@@ -208,11 +238,11 @@ class LogKeeper:
             case EventKind.ATTACHED:
                 log.attached()
             case EventKind.CHECKPOINT:
-                log.checkpointed(event.offset)
-                self._is_checkpointed = True
+                self._covered = event.offset
                 self._checkpoint_ended.set()
             case EventKind.LOST:
                 log.peer_lost()
+                self._covered = None
                 self._checkpoint_ended.set()
                 return False
             case _:

@@ -20,7 +20,6 @@ import asyncio
 import contextlib
 import logging
 import random
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -35,7 +34,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers
 from farmd.mirror.node import arbiters, disk
-from farmd.mirror.node.agentfiles import AgentFiles
+from farmd.mirror.node.agentfiles import AgentFiles, core_settings
 from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
 from farmd.mirror.node.nodejournal import NodeJournal
@@ -51,8 +50,7 @@ from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.orders import Order
-from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
-from farmd.model.nodes import NodeId
+from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
 _RETRY_S = 1.0
@@ -112,7 +110,7 @@ class Agent:
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
         )
         self.core = MirrorCore(
-            _settings(config), files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64)
+            core_settings(config), files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64)
         )
 
     async def run(self) -> None:
@@ -209,6 +207,8 @@ class Agent:
                 self._connection_tasks.start(self._resync_peer(command.session))
             case do.Checkpoint():
                 self._connection_tasks.start(self.primary.checkpoint(command.session))
+            case do.MayForget():
+                self._connection_tasks.start(self.primary.may_forget(command.number))
             case do.Verify():
                 self.comparisons.verify(command)
             case do.Flush():
@@ -404,16 +404,3 @@ class Agent:
     def _task_failed(self, error: BaseException) -> None:
         _log.error("a task failed", exc_info=error)
         self.post(on.LocalFailure(f"a defect in farmd: {error!r}"))
-
-
-def _settings(config: MirrorConfig) -> MirrorSettings:
-    """The core's settings."""
-    return MirrorSettings(
-        bytes.fromhex(config.mirror),
-        NodeId(config.node),
-        NodeId(config.other),
-        step_down_ns=int(config.hold_s * _S),
-        answer_ns=int(2 * config.peer_timeout_s * _S),
-        wall_offset_ns=time.time_ns() - boot_ns(),
-        by_operator=config.arbiter == "operator",
-    )

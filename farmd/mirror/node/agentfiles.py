@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
+from farmd.base.clock import boot_ns
 from farmd.base.durable import replace_file
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.keys import Keys
@@ -14,6 +16,10 @@ from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.node import disk
 from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
+from farmd.mirror.protocol.state import MirrorSettings
+from farmd.model.nodes import NodeId
+
+_S = 1_000_000_000
 
 
 class AgentFiles:
@@ -48,3 +54,16 @@ class AgentFiles:
             """What the receiving process may write besides the copy."""
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
+
+
+def core_settings(config: MirrorConfig) -> MirrorSettings:
+    """What the core needs of mirror.toml."""
+    return MirrorSettings(
+        bytes.fromhex(config.mirror),
+        NodeId(config.node),
+        NodeId(config.other),
+        step_down_ns=int(config.hold_s * _S),
+        answer_ns=int(2 * config.peer_timeout_s * _S),
+        wall_offset_ns=time.time_ns() - boot_ns(),
+        by_operator=config.arbiter == "operator",
+    )

@@ -55,6 +55,7 @@ class Mounting:
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
+            "may-forget": lambda order, _: self._keeper.may_forget(order["number"]),
             "stats": lambda _, __: {"stats": asdict(self._fs.stats()) | self._keeper.counts()},
             "resync": self._begin_resync,
             "end-resync": self._end_resync,
@@ -106,6 +107,7 @@ class Mounting:
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 logs_unsynced=bool(log.get("logs_unsynced")),
+                synced=self._tell_synced if log.get("has_tally") else None,  # The agent may be of an older release.
             )
         except BaseException:
             fs.unmount(force=True)
@@ -114,6 +116,9 @@ class Mounting:
 
     def _tell(self, event: DataEvent) -> None:
         self._send({"type": event.kind.value, "code": event.code, "text": event.text})
+
+    def _tell_synced(self, number: int) -> None:
+        self._send({"type": "disks-synced", "number": number})
 
     def _attach(self, order: Message, fds: list[int]) -> None:
         self._find_names()

@@ -29,6 +29,7 @@ from farmd.mirror.protocol.events import (
     CheckpointEnded,
     CopyTouched,
     DiskFailed,
+    DisksSynced,
     Event,
     LocalFailure,
     PeerSlow,
@@ -109,7 +110,7 @@ class PrimarySide:
         journal = self._journal
         log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.logs_unsynced}
         try:
-            await child.do("mount", settings=settings, log=log)
+            await child.do("mount", settings=settings, log=log | {"has_tally": True})
         except FarmError:
             await child.end()
             directories.clear(self._config, self._folder)  # it may have died with some directories mounted
@@ -260,6 +261,12 @@ class PrimarySide:
         except (TimeoutError, FarmError) as error:
             self._peer.drop(f"the last checkpoint did not end ({error!r})")
 
+    async def may_forget(self, number: int) -> None:
+        """Let the activity log forget what the sync with this number has brought to both disks."""
+        if self._child is not None:  # The last checkpoint comes after the unmount.
+            with contextlib.suppress(KernelError):
+                await self._child.do("may-forget", number=number)
+
     async def stats(self) -> Message:
         """Return the data path's counters; empty if nothing is mounted."""
         self.last_stats = dict((await self._do_if_mounted("stats")).get("stats", {}))
@@ -397,6 +404,8 @@ class PrimarySide:
                 self._peer.drop(event.get("text") or "the stream ended")
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
                 self._ended(event)
+            case "disks-synced":
+                self._post(DisksSynced(self._peer.session, event["number"]))
             case "disk-failed":
                 with contextlib.suppress(OSError):  # the flag file may be on the failed disk
                     self._journal.distrust()

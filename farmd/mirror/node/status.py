@@ -15,6 +15,7 @@ from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
+from farmd.mirror.protocol.messages import RESTORED_GAP
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
@@ -99,6 +100,9 @@ def _newer(agent: Agent) -> str | None:
     mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
+    tally = mine.tally if theirs.tally is None else theirs.tally
+    if mine.consistent and theirs.consistent and abs(ahead := mine.tally - tally) >= RESTORED_GAP:
+        return "this" if ahead > 0 else "peer"
     return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 

@@ -140,6 +140,14 @@ class Checkpoint:
 
 
 @dataclass(frozen=True, slots=True)
+class MayForget:
+    """Both nodes have raised their tally: the activity log may forget what the DisksSynced with this number covered."""
+
+    session: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class Flush:
     """Sync this copy to its disk. Event: Flushed, with the same number."""
 
@@ -233,6 +241,7 @@ Command = (
     | MarkEverything
     | StartResync
     | Checkpoint
+    | MayForget
     | Flush
     | ClearActivityLog
     | Verify

@@ -20,7 +20,7 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 **Rules.**
 
 1. *Record.* Each node keeps durably: the generation of its data, whether its copy is consistent, an open claim, the
-   bases of its activity log (rule 9), and its history.
+   bases of its activity log (rule 9), its history, and its tally (rule 10).
 2. *Start.* A node becomes primary only if its copy is consistent, the register names its generation, and the arbiter
    grants its claim of a new generation. Only an order with `--accept` overrules this.
 3. *Alone.* A primary that loses its peer acknowledges nothing until the arbiter has granted a new claim. Before the
@@ -39,6 +39,9 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
    of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a new
    generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary
    generation. The temporary generation is a base, too, because the log then says that everything may differ.
+10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
+    tally is behind was restored from a snapshot. It is not promoted while the peer is connected, it overwrites no whole
+    copy, and its resync compares everything.
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A
@@ -52,7 +55,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from farmd.mirror.protocol import claims, execution, resigning, source, target
+from farmd.mirror.protocol import claims, execution, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import Command, Connect, Disconnect, MirrorEventType, Recover, StopAgent
 from farmd.mirror.protocol.events import (
@@ -62,6 +65,7 @@ from farmd.mirror.protocol.events import (
     CopyTouched,
     DiskFailed,
     DiskSpace,
+    DisksSynced,
     Event,
     Flushed,
     LocalFailure,
@@ -122,6 +126,8 @@ class MirrorCore:
                 source.on_sent(state, now_ns)
             case CheckpointEnded():
                 resigning.on_checkpoint_ended(state, now_ns)
+            case DisksSynced():
+                tally.on_disks_synced(state, event.number)
             case Flushed() if event.number == state.last_flush:
                 target.on_flushed(state)
                 resigning.on_flushed(state)
@@ -139,10 +145,7 @@ class MirrorCore:
             case CopyTouched():
                 target.on_touched(state, event.path)
             case DiskSpace():
-                target.on_disk_space(state, is_full=event.is_full)
-                if not event.is_full:
-                    source.on_space_freed(state)
-                    self._act_on_peer(now_ns)
+                self._on_disk_space(now_ns, is_full=event.is_full)
             case DiskFailed():
                 self._on_disk_failed(event)
         return self._commands(now_ns)
@@ -219,7 +222,7 @@ class MirrorCore:
 
     def _on_lost(self, now_ns: int) -> None:
         state = self._state
-        state.session = state.peer_hello = state.sent_hello = None
+        state.session = state.peer_hello = state.sent_hello = state.tally_goal = None
         state.handed_over = False
         state.peer_due_ns = FAR_NS
         target.on_lost(state)
@@ -234,6 +237,7 @@ class MirrorCore:
             case Hello():
                 resigning.on_hello(state, message)
                 state.peer_hello = message
+                tally.on_hello(state, message)
                 if message.generation == state.record.generation:
                     state.missed_no_writes = True
                 elif message.primary and knows(message.history[:-1], state.record.generation):
@@ -264,6 +268,12 @@ class MirrorCore:
             claims.step_down(state, cause)
         elif state.session is not None:
             state.out.append(Disconnect(state.session, cause))
+
+    def _on_disk_space(self, now_ns: int, *, is_full: bool) -> None:
+        target.on_disk_space(self._state, is_full=is_full)
+        if not is_full:
+            source.on_space_freed(self._state)
+            self._act_on_peer(now_ns)
 
     def _on_disk_failed(self, event: DiskFailed) -> None:
         """A primary hands over if it can. A secondary may not be promoted until a resync has compared all its files."""

@@ -80,6 +80,14 @@ class CheckpointEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class DisksSynced:
+    """Both disks have changes that the activity log still names. The log waits for MayForget with this number."""
+
+    session: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class Flushed:
     """The Flush with this number ended."""
 
@@ -157,6 +165,7 @@ Event = (
     | RegisterRead
     | ResyncSent
     | CheckpointEnded
+    | DisksSynced
     | Flushed
     | ServingEnded
     | VerifyEnded

@@ -72,6 +72,8 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         return refusals.not_first(state)
     if record.half_synced and order.accept < Accept.INCONSISTENT:
         return refusals.half_synced(state, order)
+    if state.is_restored and order.accept < Accept.STALE:
+        return refusals.restored(state)
     if state.settings.by_operator and order.accept < Accept.STALE:
         return _refusal_by_own_register(state)
     return None

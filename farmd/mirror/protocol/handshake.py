@@ -48,7 +48,13 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
         return Relation.BEHIND
     if not mine.consistent and not theirs.consistent:
         return Relation.EQUAL
-    return relation(mine.generation, mine.history, theirs.generation, theirs.history)
+    standing = relation(mine.generation, mine.history, theirs.generation, theirs.history)
+    # A restored node that has begun a generation since has writes of its own, and lacks some of the other's.
+    if mine.is_restored(theirs):
+        return Relation.BEHIND if standing in {Relation.EQUAL, Relation.BEHIND} else Relation.DIVERGED
+    if theirs.is_restored(mine):
+        return Relation.AHEAD if standing in {Relation.EQUAL, Relation.AHEAD} else Relation.DIVERGED
+    return standing
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:

@@ -16,6 +16,9 @@ from typing import Any
 from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
 from farmd.model.nodes import NodeId
 
+RESTORED_GAP = 2
+"""No crash leaves the tallies of two nodes this far apart: see `tally`."""
+
 
 class Plan(StrEnum):
     """How a resync finds out what differs."""
@@ -43,6 +46,12 @@ class Hello:
     """The node's activity log names everything in which its copy may differ."""
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
+    tally: int | None = None
+    """See `tally`. None: the node runs a release that keeps no tally."""
+
+    def is_restored(self, other: Hello) -> bool:
+        """Whether this node was set back to an earlier moment, so that it lacks writes that it shared with `other`."""
+        return self.tally is not None and other.tally is not None and self.tally + RESTORED_GAP <= other.tally
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +151,12 @@ def _int(value: Any) -> int:
     return value
 
 
+def _tally(value: Any) -> int | None:
+    if value is not None and not 0 <= _int(value) < 1 << 63:
+        raise ValueError(f"{value!r} is not a tally")
+    return None if value is None else int(value)
+
+
 def _bool(value: Any) -> bool:
     if type(value) is not bool:
         raise ValueError(f"{value!r} is neither true nor false")
@@ -161,4 +176,5 @@ _READERS: dict[str, Any] = {
     "log_usable": _bool,
     "handover": _bool,
     "full": _bool,
+    "tally": _tally,
 }

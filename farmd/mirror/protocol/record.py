@@ -24,6 +24,8 @@ _HEAD = struct.Struct("<8sHHxxxxQ16sBB")
 """Magic, version, bytes of body, counter, mirror, node, flags."""
 _GENERATION = struct.Struct("<QQ")
 _ENTRY = struct.Struct("<QQBqB")
+_TALLY = struct.Struct("<Q")
+"""The end of the body. The records of older releases lack it."""
 _CRC = struct.Struct("<I")
 _CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
 """The bits of `flags`."""
@@ -53,6 +55,8 @@ class MirrorRecord:
     bases: frozenset[Generation] = frozenset()
     """See rule 9 in `core`."""
     history: History = ()
+    tally: int = 0
+    """See rule 10 in `core`."""
 
     @property
     def is_blank(self) -> bool:
@@ -85,6 +89,7 @@ def encode_slot(record: MirrorRecord, counter: int) -> bytes:
     body += bytes((len(bases),)) + b"".join(_GENERATION.pack(one.epoch, one.tag) for one in bases)
     history = record.history[-MAX_HISTORY:]
     body += bytes((len(history),)) + b"".join(_pack_entry(entry) for entry in history)
+    body += _TALLY.pack(record.tally)
     head = _HEAD.pack(_MAGIC, _VERSION, len(body), counter, record.mirror, record.node, flags)
     data = head + body
     return (data + _CRC.pack(zlib.crc32(data))).ljust(SLOT_BYTES, b"\0")
@@ -126,6 +131,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
     generations, rest = _generations(slot, _HEAD.size, 3)
     bases, rest = _generations(slot, rest + 1, slot[rest])
     entries = [_ENTRY.unpack_from(slot, rest + 1 + number * _ENTRY.size) for number in range(slot[rest])]
+    rest += 1 + len(entries) * _ENTRY.size
     claim = None
     if flags & _HAS_CLAIM:
         reason = ClaimReason.ALONE if flags & _ALONE else ClaimReason.START
@@ -144,6 +150,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         claim=claim,
         bases=frozenset(bases),
         history=history,
+        tally=_TALLY.unpack_from(slot, rest)[0] if rest < end else 0,
     )
     return record, counter
 

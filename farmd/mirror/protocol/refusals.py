@@ -42,6 +42,17 @@ def denied(state: MirrorState, register: Register) -> Refused:
     )
 
 
+def restored(state: MirrorState) -> Refused:
+    """This node was restored from a snapshot, and the peer was not."""
+    peer = state.peer_name
+    return Refused(
+        "promote",
+        f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
+        f"Promote {peer} instead; only to go back to that moment",
+        Accept.STALE.word,
+    )
+
+
 def out_of_touch(state: MirrorState) -> Refused:
     """The peer may have been primary while this node was down."""
     peer = state.peer_name

@@ -51,7 +51,9 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         # resync ends only when that is granted: see `finish_resync`.
         claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
-    by_log = known and state.log_usable and theirs.log_usable and not state.compare_all_next
+    mine = state.hello()
+    restored = theirs.is_restored(mine) or mine.is_restored(theirs)
+    by_log = known and state.log_usable and theirs.log_usable and not state.compare_all_next and not restored
     base = theirs.generation
     if not by_log:
         # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
@@ -61,12 +63,17 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.compare_all_next = True, False
+    if theirs.tally is not None and theirs.tally > record.tally:
+        state.persist(tally=theirs.tally)  # The target takes this node's tally, and no tally may fall.
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED
     state.greet()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary
     state.peer_due_ns = now_ns + state.settings.answer_ns
     state.send(BecomeTarget(record.generation, plan, base))
-    state.publish(MirrorEventType.RESYNC_STARTED, f"bringing {state.peer_name} up to date", plan=str(plan))
+    text = f"bringing {state.peer_name} up to date"
+    if theirs.consistent and theirs.is_restored(mine):
+        text += ": it was restored to an earlier moment, so everything is compared"
+    state.publish(MirrorEventType.RESYNC_STARTED, text, plan=str(plan))
 
 
 def on_ready(state: MirrorState) -> None:

@@ -170,6 +170,10 @@ class MirrorState:
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0
     """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
+    tally_goal: int | None = None
+    """The activity log waits until both nodes have this tally. None: it does not wait."""
+    sync_number: int = 0
+    """The number of the last DisksSynced."""
     lost_register: Register | None = None
     """A register that lost this primary's generation. This node rewrites it when the peer has answered `Consistent`."""
     claim_at_ns: int = FAR_NS
@@ -189,6 +193,12 @@ class MirrorState:
         """This node is primary and has lost its peer. Operations wait until the arbiter lets it go on alone."""
         has_peer = self.peer_sync in {PeerSync.CONFIRMING, PeerSync.SYNCED}
         return self.phase is MirrorPhase.PRIMARY and self.gate is AckGate.PEER and not has_peer
+
+    @property
+    def is_restored(self) -> bool:
+        """The connected peer has a whole copy, and its tally shows that this node was set back to an earlier moment."""
+        theirs = self.peer_hello
+        return theirs is not None and theirs.consistent and self.hello().is_restored(theirs)
 
     @property
     def peer_name(self) -> str:
@@ -238,6 +248,7 @@ class MirrorState:
             claiming=record.claim is not None,
             log_usable=self.log_usable,
             full=self.is_full,
+            tally=record.tally,
         )
 
     def flush(self) -> None:

@@ -71,6 +71,8 @@ def _why(state: MirrorState) -> str:
         return f"not known: {peer} is not connected; this copy is whole, but may be old"
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
+    if state.is_restored:
+        return f"this copy was restored to an earlier moment; promote {peer}, which has newer data"
     return "nobody is primary"
 
 

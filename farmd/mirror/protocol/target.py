@@ -23,7 +23,8 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     # If the peer's generation differs from this node's, the peer has served without this node.
     state.missed_no_writes &= message.generation == state.record.generation
     compared = {"generation": message.base, "history": ()} if message.plan is Plan.COMPARE else {}
-    state.persist(consistent=False, **compared)
+    tally = state.peer_hello.tally if state.peer_hello else None
+    state.persist(consistent=False, tally=max(state.record.tally, tally or 0), **compared)
     state.out.append(StartReceiving(state.session, before))
     state.send(TargetReady())
     state.publish(
@@ -88,7 +89,7 @@ def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return
     old = event.record
-    state.persist(generation=old.generation, history=old.history, consistent=True, peer_stale=False)
+    state.persist(generation=old.generation, history=old.history, tally=old.tally, consistent=True, peer_stale=False)
     if event.from_snapshot:
         state.persist(bases=frozenset())
         state.log_usable = False

@@ -85,6 +85,7 @@ class FrameSocket:
         self._in = sock.makefile("rb", buffering=1 << 20)
         self._out = bytearray()
         self.bytes_sent = 0
+        self.is_aborted = False
 
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
         """Send a frame, or keep it until 64 KiB are gathered or `flush` is called.
@@ -147,6 +148,7 @@ class FrameSocket:
 
     def abort(self) -> None:
         """End the connection from another thread. The thread that waits for the peer gets PeerError."""
+        self.is_aborted = True
         with contextlib.suppress(OSError):
             socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
 

@@ -173,6 +173,7 @@ class LogResync:
         self._sender.make_durable()
 
     def _forget_sent(self) -> None:
+        self._keeper.await_tally(lambda: not self._link.is_aborted)
         with self._keeper.changing() as log:
             log.sent()
 

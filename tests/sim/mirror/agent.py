@@ -18,6 +18,7 @@ from farmd.mirror.protocol.commands import (
     Flush,
     LogUnsynced,
     MarkEverything,
+    MayForget,
     OrderDone,
     OrderRefused,
     Persist,
@@ -136,6 +137,9 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
         case Checkpoint():
             if data_path.session == command.session:
                 data_path.jobs.append(checkpoint(data_path, command.session, ordered=True))
+        case MayForget():
+            if data_path.session == command.session:
+                data_path.may_forget = max(command.number, data_path.may_forget)
         case Verify():
             if data_path.session == command.session and not data_path.verifying:
                 data_path.verifying = True

@@ -85,6 +85,8 @@ class SimDataPath:
         self.when_durable: dict[int, Callable[[], None]] = {}
         """Events for the activity log, by the frame whose answer causes them."""
         self.compared: dict[int, int] = {}
+        self.syncs = self.may_forget = 0
+        """The numbers of the last DisksSynced, and of the last MayForget."""
         # As secondary.
         self.receiving = False
         self.received = 0

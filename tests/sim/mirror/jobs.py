@@ -12,7 +12,7 @@ from collections.abc import Generator
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap, Extent
 from farmd.mirror.datapath.filesystem import MountState
-from farmd.mirror.protocol.events import CheckpointEnded, Ordered, ResyncSent, VerifyEnded
+from farmd.mirror.protocol.events import CheckpointEnded, DisksSynced, Ordered, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.orders import ResyncOrder
 from farmd.mirror.resync import steps
 from farmd.mirror.resync.frames import LogWrong
@@ -113,6 +113,7 @@ class _LogResync:
                 _log(data_path, session)
                 yield from _durable(data_path, session, data_path.send("flush"))
             case ResyncStep.FORGET_SENT:
+                yield from await_tally(data_path, session)
                 self._log.sent()
                 self._log.write_to(data_path.host.journal)
             case ResyncStep.FREEZE:
@@ -194,6 +195,16 @@ def _durable(data_path: SimDataPath, session: int, frame: int) -> Job:
 # ---- checkpoints ----
 
 
+def await_tally(data_path: SimDataPath, session: int) -> Job:
+    """Both disks are synced. Wait until the core lets the log forget what they have."""
+    data_path.syncs = number = data_path.syncs + 1
+    data_path.host.tell(DisksSynced(session, number))
+    while data_path.may_forget < number:
+        _log(data_path, session)
+        yield
+    _log(data_path, session)
+
+
 def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
     """Sync both disks, and tell the log. `ordered`: the core waits for it."""
     try:
@@ -202,16 +213,16 @@ def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
         if data_path.state is not MountState.PAIRED:
             raise LinkBroken
         number, done = data_path.last_event, list[int]()
-
-        def settled() -> None:
-            log.checkpointed(number)
-            done.append(number)
-
         data_path.disk.sync()
-        data_path.when_durable[data_path.send("flush")] = settled
+        data_path.when_durable[data_path.send("flush")] = lambda: done.append(number)
         while not done:
             _log(data_path, session)
             yield
+        yield from await_tally(data_path, session)
+        if data_path.state is not MountState.PAIRED:
+            raise LinkBroken
+        log.checkpointed(number)
+        log.write_to(data_path.host.journal)
         if ordered:
             data_path.host.tell(CheckpointEnded(session))
     except LinkBroken:

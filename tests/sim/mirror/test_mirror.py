@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import copy
+
 import pytest
 
 from bench.mirror_model import caught
@@ -11,12 +13,14 @@ from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.commands import ReadRegister
+from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.orders import Demote, Promote
 from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
 from farmd.model.transitions import BEGIN
 from tests.sim.arrows import differences, gone
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.extentways import extents_gone
+from tests.sim.mirror.ledger import Violation
 from tests.sim.mirror.mutants import Mutant, mutated
 from tests.sim.mirror.storm import History, play
 from tests.sim.mirror.world import Host
@@ -150,6 +154,61 @@ def survives_a_lost_register(seed: int) -> bool:
     history.run(lambda: _alone(roles[dies is roles[0]]), "nobody serves")
     history.settle()
     return True
+
+
+@pytest.mark.parametrize("was_primary", [False, True])
+def test_a_node_that_is_restored_from_a_snapshot_gets_what_it_lacks(was_primary: bool) -> None:
+    for seed in range(40):
+        restore_a_node(seed, was_primary=was_primary)
+
+
+def test_without_the_tally_a_restored_node_passes_for_in_sync() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Hello, "is_restored", lambda *_: False)
+        with pytest.raises(Violation, match="the copies differ"):
+            test_a_node_that_is_restored_from_a_snapshot_gets_what_it_lacks(was_primary=False)
+
+
+def restore_a_node(seed: int, *, was_primary: bool) -> None:
+    """A secondary may be restored at any moment. A primary's log must have forgotten something since the snapshot."""
+    history = History(seed)
+    history.form()
+    roles, world = history.roles(), history.world
+    assert roles is not None
+    host, other = roles if was_primary else roles[::-1]
+    world.busy = True
+    _go_on(history)
+    snapshot = copy.deepcopy((host.disk, host.record, host.journal, host.register))
+    _go_on(history)
+    if was_primary:
+        history.world.order(host, Demote(handover=True))
+        history.run(lambda: _alone(other) or history.roles() == (other, host), "the peer does not take over")
+    world.crash(host, power=True)
+    host.disk, host.record, host.journal, host.register = snapshot
+    host.before, host.half_synced = None, False
+    host.disk.power_loss(world.random)
+    history.run(lambda: _alone(other), "the other node does not go on alone")
+    history.settle()
+
+
+def _go_on(history: History) -> None:
+    for _ in range(history.random.randrange(1500)):
+        history.step()
+
+
+def test_no_crash_makes_a_node_look_restored() -> None:
+    """Else a power cut would cost a comparison of everything, or look like a split brain."""
+    seen, honest = list[bool](), Hello.is_restored
+
+    def noted(one: Hello, other: Hello) -> bool:
+        seen.append(honest(one, other))
+        return seen[-1]
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Hello, "is_restored", noted)
+        for seed in range(100):
+            play(seed)
+    assert set(seen) == {False}
 
 
 def _alone(host: Host) -> bool:

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tally: a number in both records that shows when a node was restored from a snapshot (rule 10 in `core`).
+
+The activity log forgets a change when both disks have it. A disk that is restored to an earlier moment lacks that
+change again, and its generation may not show it. So before the log forgets, both nodes raise their tally:
+
+    primary     both disks are synced    writes 8             writes 9             its log forgets
+    secondary   has 7                             writes 8             writes 9
+
+Each node writes its record first, and then tells the peer in its `Hello`. So after any crash the tallies differ by one
+at most. A node that is restored to a moment before the sync is at least two behind.
+"""
+
+from __future__ import annotations
+
+from farmd.mirror.protocol.commands import MayForget
+from farmd.mirror.protocol.messages import RESTORED_GAP, Hello
+from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
+
+
+def on_disks_synced(state: MirrorState, number: int) -> None:
+    """The log wants to forget what both disks have: begin to raise the tally."""
+    if state.peer_sync not in {PeerSync.NONE, PeerSync.ASKED}:
+        state.tally_goal, state.sync_number = state.record.tally + RESTORED_GAP, number
+        _raise(state)
+
+
+def on_hello(state: MirrorState, theirs: Hello) -> None:
+    """A node that follows the primary takes its tally. The primary goes on when the peer has done that."""
+    if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
+        _raise(state)
+    elif theirs.tally is not None and theirs.tally > state.record.tally:
+        state.persist(tally=theirs.tally)
+
+
+def _raise(state: MirrorState) -> None:
+    mine, theirs = state.record.tally, state.peer_hello
+    if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:
+        return
+    if theirs.tally == mine < state.tally_goal:
+        state.persist(tally=mine + 1)
+    elif theirs.tally in {mine, None}:
+        state.tally_goal = None
+        state.out.append(MayForget(state.session, state.sync_number))

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A server is restored from a snapshot of its disk, which holds both its copy and the mirror's folder."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from farmd.mirror.activitylog import journalfile
+from farmd.mirror.protocol.record import decode_slots
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.test_disks import write
+from tests.mirror.writing import until
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+DISKS = {1: "128M", 2: "128M"}
+ROWS = b"committed" * 1000
+
+
+def _snapshot(node: MirrorNode) -> Path:
+    """As a hypervisor takes it while the server runs."""
+    assert node.disk is not None
+    snapshot = node.disk.image.with_suffix(".snapshot")
+    subprocess.run(["fsfreeze", "--freeze", node.home], check=True)
+    try:
+        subprocess.run(["cp", "--sparse=always", node.disk.image, snapshot], check=True)
+    finally:
+        subprocess.run(["fsfreeze", "--unfreeze", node.home], check=True)
+    return snapshot
+
+
+def _restore(node: MirrorNode, snapshot: Path) -> None:
+    assert node.disk is not None
+    node.lose_power()
+    snapshot.replace(node.disk.image)
+    node.power_on()
+    node.start()
+
+
+def _await_empty_log(primary: MirrorNode) -> None:
+    path, mirror = primary.state / "m/journal", bytes.fromhex(primary.status()["mirror"])
+    until("the log is empty", lambda: not ((log := journalfile.load(path, mirror)).marks or log.everything))
+
+
+def _tally(node: MirrorNode) -> int:
+    found = decode_slots((node.state / "m/record").read_bytes())
+    assert found is not None
+    return found[0].tally
+
+
+def _begin(nodes: TwoNodes) -> None:
+    begin(nodes)
+    _await_empty_log(nodes.one)
+
+
+def _restore_a_primary(nodes: TwoNodes) -> None:
+    """Node 2 has a file that node 1 has lost. Nobody is primary."""
+    _begin(nodes)
+    snapshot = _snapshot(nodes.one)
+    write(nodes.one.data / "table", ROWS)
+    nodes.one.ctl("demote")
+    _restore(nodes.one, snapshot)
+
+
+def test_a_restored_secondary_gets_what_the_log_has_forgotten() -> None:
+    with TwoNodes("rss", disks=DISKS) as nodes:
+        one, two = nodes.nodes
+        _begin(nodes)
+        snapshot = _snapshot(two)
+        write(one.data / "table", ROWS)
+        _await_empty_log(one)  # by the checkpoint that comes every 30 s
+        _restore(two, snapshot)
+        two.wait_in_sync()
+        assert any("restored" in event["text"] for event in one.wait_in_sync()["events"])
+        one.kill()
+        two.ctl("promote")
+        assert (two.data / "table").read_bytes() == ROWS
+
+
+def test_a_secondary_that_only_lost_power_is_resynced_from_the_log() -> None:
+    with TwoNodes("rsp", disks=DISKS) as nodes:
+        one, two = nodes.nodes
+        _begin(nodes)
+        assert _tally(one) == _tally(two) > 0
+        write(one.data / "table", ROWS)
+        two.lose_power()
+        two.power_on()
+        two.start()
+        equal(nodes, one)
+        assert one.status()["last_resync"]["plan"] == "log"
+
+
+@pytest.mark.parametrize("arbiter", [None, "operator"])
+def test_a_restored_primary_is_not_promoted_beside_the_newer_copy(arbiter: str | None) -> None:
+    with TwoNodes("rsr", disks=DISKS, arbiter=arbiter) as nodes:
+        one, two = nodes.nodes
+        _restore_a_primary(nodes)
+        assert one.wait("aware of it", lambda status: "restored" in status["why"])["newer"] == "peer"
+        assert "restored to an earlier moment" in one.refused("promote")
+        two.ctl("promote")
+        equal(nodes, two)
+        assert (one.data / "table").read_bytes() == ROWS
+
+
+def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer_copy() -> None:
+    with TwoNodes("rsa", disks=DISKS) as nodes:
+        one, two = nodes.nodes
+        _restore_a_primary(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: not status["peer"]["connected"])
+        one.ctl("promote")
+        two.start()
+        for node in nodes.nodes:
+            assert not node.wait("split", lambda status: status["split"])["in_sync"]
+        assert (two.data / "table").read_bytes() == ROWS
+
+        two.ctl("resync", "--give-up")  # The administrator wants to go back to the snapshot.
+        equal(nodes, one)
+        assert not (two.data / "table").exists()
