@@ -147,7 +147,8 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
         assert "split brain" in two.refused("promote")
         assert (two.data / "only-two").exists(), "nothing is merged by itself"
 
-        assert "`resync --give-up`" in two.status()["why"]
+        for advice in (two.status()["why"], two.refused("promote")):
+            assert "`farmctl mirror resync m --give-up`" in advice
         assert "this copy is given up" in two.ctl("resync", "--give-up")["text"]
         one.wait_in_sync()
         assert not (two.data / "only-two").exists()

@@ -9,6 +9,9 @@ from farmd.mirror.protocol.generation import BLANK, History
 from farmd.mirror.protocol.orders import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
+GIVE_UP = "`farmctl mirror resync NAME --give-up`"
+"""farmd puts the mirror's name in the place of NAME."""
+
 
 def denied(state: MirrorState, register: Register) -> Refused:
     """The arbiter denied the claim: its register is not at this copy's generation."""
@@ -99,7 +102,7 @@ def peer_has_data(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"this copy holds nothing of the mirror yet, and {peer} has the mirror's data",
-        f"Promote {peer}. To replace that data with the files of this node, first order `resync --give-up` there.",
+        f"Promote {peer}. To replace that data with the files of this node, first run {GIVE_UP} there.",
     )
 
 
@@ -145,7 +148,7 @@ def split(state: MirrorState, order: str) -> Refused:
     return Refused(
         order,
         f"split brain: this node has {listed(state.record.history)}; {state.peer_name} has {listed(theirs)}",
-        "Choose the side to give up. Demote it if it is primary, then `resync --give-up` there: its changes are lost.",
+        f"Choose the side to give up. Demote it if it is primary, then run {GIVE_UP} there: its changes are lost.",
     )
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import History
 from farmd.mirror.protocol.record import MirrorRecord
+from farmd.mirror.protocol.refusals import GIVE_UP
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -51,7 +52,7 @@ def _why(state: MirrorState) -> str:
     if state.split_brain:
         return (
             "split brain: each copy has writes that the other does not know; choose which to give up, demote it if it "
-            "is primary, and order `resync --give-up` there"
+            f"is primary, and run {GIVE_UP} there"
         )
     if state.phase is MirrorPhase.PRIMARY:
         return _why_primary(state)
