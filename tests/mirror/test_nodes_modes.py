@@ -17,10 +17,11 @@ import pytest
 
 from farmd.daemon.mirrors import _problems
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.kernelmounts import layers
+from farmd.mirror.datapath.kernelmounts import layers, top
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.trees import differences
+from tests.mirror.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -306,6 +307,28 @@ def test_a_forced_demotion_ends_who_is_in_an_image() -> None:
         one.wait("demoted", lambda status: status["role"] != "primary")
         two.ctl("promote")
         assert (two.data / "open").read_text() == "before\n"
+
+
+@pytest.mark.parametrize("is_planned", [True, False], ids=["swap", "data path dies"])
+def test_a_frozen_image_ends_with_its_primary(is_planned: bool) -> None:
+    with TwoNodes("mfz", "--image", "32M") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "table").write_text("rows")
+        loop = Path("/sys/block", Path(top(one.data).source).name, "diskseq")
+        attached = loop.read_text()  # It changes when the loop device gives up its file.
+        subprocess.run(["fsfreeze", "--freeze", one.data], check=True)
+        if is_planned:
+            one.ctl("swap")
+        else:
+            os.kill(one.data_path_pid(), signal.SIGKILL)
+            one.wait("demoted", lambda status: status["role"] != "primary")
+            two.ctl("promote")
+        until("the loop device is free", lambda: loop.read_text() != attached)
+        two.wait_in_sync()
+        two.ctl("swap")
+        one.wait_in_sync()
+        assert (one.data / "table").read_text() == "rows"
 
 
 class _Acknowledged(threading.Thread):

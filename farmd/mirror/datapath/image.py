@@ -31,6 +31,7 @@ _NOATIME, _DETACH = 1024, 2
 _LOOP_CTL_GET_FREE, _LOOP_CONFIGURE, _LOOP_GET_STATUS64, _STATUS_BYTES = 0x4C82, 0x4C0A, 0x4C05, 232
 _AUTOCLEAR, _DIRECT_IO = 4, 16
 _FS_IOC_SHUTDOWN, _WRITE_ALL_FIRST, _NO_LOG_FLUSH = 0x8004587D, 0, 2
+_FITHAW = 0xC0045878
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
 _READ_ONLY = {"ro", "emergency_ro"}
@@ -71,6 +72,7 @@ class Image:
     def unmount(self) -> None:
         """Write everything and unmount the ext4. Raises KernelError while programs use it."""
         while self.is_mounted():
+            self._thaw()
             # If a program stays in the directory, `close` follows. Sync now, so that `close` has little to write.
             with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
                 libc.call("syncfs", fd)
@@ -98,6 +100,12 @@ class Image:
     def _shut_down(self, how: int) -> None:
         with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
             fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", how))
+        self._thaw()
+
+    def _thaw(self) -> None:
+        """Undo an `fsfreeze`. A frozen ext4 would outlive its last mount, and keep its loop device for ever."""
+        with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:  # EINVAL: it is not frozen
+            fcntl.ioctl(fd, _FITHAW, 0)
 
     def is_mounted(self) -> bool:
         """Whether this image is mounted at the directory, even if the mirror's file system below it is dead."""
