@@ -123,6 +123,25 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
         assert "mirror.mounted-again" in {event["type"] for event in one.status()["events"]}
 
 
+def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() -> None:
+    with TwoNodes("mcw") as nodes:
+        two, place = nodes.two, nodes.two.places["data"]
+        begin(nodes)
+        resync = nodes.one.status()["last_resync"]
+        subprocess.run(["sh", "-c", f"cd {place}; mount -o remount,rw {place}; touch stray"], check=True)
+        two.wait("aware of it", lambda status: any("writable" in each["text"] for each in status["events"]), 10)
+        assert [each.name for each in place.iterdir()] == [NOTICE]
+        with pytest.raises(OSError, match="Read-only"):
+            (place / "table").touch()
+        equal(nodes, nodes.one)
+        assert nodes.one.status()["last_resync"] == resync
+        two.ctl("stop")
+        two.ctl("start")
+        two.wait_in_sync()
+        nodes.one.ctl("swap")
+        equal(nodes, two)
+
+
 def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> None:
     """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:

@@ -209,6 +209,21 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
     return found
 
 
+def cover_writable(config: MirrorConfig, folder: Path) -> list[Path]:
+    """Put a new cover over each one that somebody has remounted writable. Returns those paths. Raises FarmError.
+
+    Programs would take such a cover for the directory, and write into memory. It cannot simply be made read-only again:
+    the kernel refuses that while a file is open for writing.
+    """
+    table = MountTable()
+    uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
+    found = [each.path for each in uppermost if _is_cover(each.mount) and "ro" not in each.options]
+    for path in found:
+        with _explained(path):
+            _hide(folder, path, _notice(config, folder))
+    return found
+
+
 def uncover(config: MirrorConfig, folder: Path) -> None:
     """Remove the covers, and what is mounted in `folder`: the directories are ordinary ones again.
 

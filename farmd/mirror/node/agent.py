@@ -122,6 +122,7 @@ class Agent:
         self.peer.listen()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
+        self._tasks.start(self._keep_covers_read_only())
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -289,6 +290,15 @@ class Agent:
         self.is_mounting = False
         if self.journal.logs_unsynced:
             self._tasks.start(self._sync_received())
+
+    async def _keep_covers_read_only(self) -> None:
+        while True:
+            await asyncio.sleep(_RETRY_S)
+            if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
+                with contextlib.suppress(FarmError):
+                    for path in covers.cover_writable(self.config, self.folder):
+                        text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
+                        self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
 
     async def _sync_received(self) -> None:
         """Sync what this node received before its promotion. The activity log must cover it until then."""
