@@ -273,6 +273,10 @@ def resync(
         if data.get("resync_halted"):
             _clear_progress(session)
             raise Unhealthy(f"resync of {name}", data["trouble"] or "the resync cannot go on", f"Now {data['why']}")
+        if data.get("resync_lacks_room"):
+            _clear_progress(session)
+            step = "Make room there, or remove files here. The resync then goes on by itself"
+            raise Unhealthy(f"resync of {name}", "the other node's disk has no room for this copy", step)
         if data["trouble"] != told and (told := data["trouble"]):
             _clear_progress(session)
             warn([told])

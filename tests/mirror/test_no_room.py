@@ -50,6 +50,28 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
         assert two.status()["consistent"]
 
 
+def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forgets_that() -> None:
+    with TwoNodes("nrs", disks={2: "64M"}) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        write(one.data / "large", os.urandom(50 << 20))
+        two.start()
+        said = one.ctl("resync", code=3)["stderr"]
+        assert "the other node's disk has no room" in said
+        assert f"{two.places['data']}: writing large failed" in one.status()["trouble"]
+
+        two.ctl("stop")
+        (one.data / "large").unlink()
+        one.ctl("resync", "--no-wait")
+        status = one.status()
+        assert "large" not in status["trouble"]
+        assert not status["resync_lacks_room"]
+        two.start()
+        equal(nodes, one)
+        assert [node.status()["trouble"] for node in nodes.nodes] == ["", ""]
+
+
 def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
     """XFS takes 64 KiB in an attribute, ext4 one block."""
 

@@ -340,7 +340,7 @@ class Agent:
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
             await asyncio.sleep(_RETRY_S)
-            self.peer.drop(self.trouble)
+            self.peer.drop("the resync begins anew")
 
     def _epoch(self) -> int:
         return self.core.record.generation.epoch

@@ -117,6 +117,8 @@ class AgentCalls:
         if isinstance(order, Promote):
             order = await self._prepared(order)
         await self._agent.order(order, ORDER_S)
+        if isinstance(order, ResyncOrder):  # Else the failures of earlier resyncs would pass for those of this one.
+            self._agent.trouble, self._agent.resync.failures_for_room = "", 0
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
     async def _prepared(self, order: Promote) -> Promote:

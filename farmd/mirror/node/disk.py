@@ -135,6 +135,11 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
     return False
 
 
+def says_no_room(error: str) -> bool:
+    """Whether this error is that of a full disk. The receiving process reports its errors only as texts."""
+    return any(os.strerror(code) in error for code in (errno.ENOSPC, errno.EDQUOT))
+
+
 def _has_no_room(place: Path) -> bool:
     disk = os.statvfs(place)
     if disk.f_ffree < min(_NO_INODES, disk.f_files // 100):

@@ -96,6 +96,7 @@ class Receiving:
             excluded=tuple(order["excluded"]),
             from_disk=order["from_disk"],
             before=Path(order["before"]),
+            name=order.get("name", ""),
         )
         checksum_pass = ChecksumPass(options)
         self._passing.begin(lambda fd: self._run_pass(checksum_pass, socket.socket(fileno=fd), order), fds[0])

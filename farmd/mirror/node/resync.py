@@ -28,6 +28,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
@@ -88,6 +89,8 @@ class Resync:
         self.running: RunningWork | None = None
         self.last: dict[str, Any] | None = None
         """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""
+        self.failures_for_room = 0
+        """How many resyncs in a row have failed on a full disk, since the last order to resync."""
         self._target_progress: PassProgress | None = None
         peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
 
@@ -145,6 +148,14 @@ class Resync:
 
     async def run(self, primary: PrimarySide, epoch: int) -> None:
         """Make the peer equal and attach it: from the activity log if possible, else by comparing everything."""
+        try:
+            await self._make_equal(primary, epoch)
+        except FarmError as error:
+            self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
+            raise
+        self.failures_for_room = 0
+
+    async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
         if not await primary.log_says_everything():
             try:
@@ -246,6 +257,7 @@ class Resync:
             sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
             options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
+            options = replace(options, name=", ".join(map(str, self.config.paths)))
             checksum_pass = self._checksum_pass = ChecksumPass(options)
             name = node_name(self.config.other)
             try:

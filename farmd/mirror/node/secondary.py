@@ -38,6 +38,7 @@ from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
+from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
@@ -240,6 +241,7 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum"}
         order["before"] = f"{receiver_folder}/{self._snapshot.before.name}"
+        order["name"] = ", ".join(map(str, self._config.paths))
         # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
@@ -293,8 +295,8 @@ class SecondarySide:
         return answer
 
     def _make_room_if_full(self, error: str) -> None:
-        """Remove the snapshot if `error` says that the disk is full. The child reports its errors only as texts."""
-        if any(os.strerror(code) in error for code in (errno.ENOSPC, errno.EDQUOT)):
+        """Remove the snapshot if `error` says that the disk is full."""
+        if says_no_room(error):
             self._snapshot.make_room()
 
     def _end_outcomes(self, cause: str) -> None:

@@ -21,6 +21,8 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _LOOK_S = 0.2
+_TRIES_FOR_ROOM = 3
+"""One failure proves nothing: the target then removes its snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
 """If the newest generation began for one of these causes, the peer was never in sync with it.
@@ -68,6 +70,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "dirty": _dirty(stats, status.record.history) if is_primary and not in_sync else None,
         "resync": _resync(agent),
         "resync_halted": status.resync_halted,
+        "resync_lacks_room": agent.resync.failures_for_room >= _TRIES_FOR_ROOM,
         "pace": agent.throttle.shown(),
         "last_resync": agent.resync.last,
         "last_promotion_ms": agent.promotion_times.last,

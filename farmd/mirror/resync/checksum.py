@@ -90,6 +90,8 @@ class Options:
 
     The target empties it, durably, before its first change to the copy: that record no longer describes the copy then.
     """
+    name: str = ""
+    """What errors call the tree, if `root` means nothing to people."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +199,7 @@ class ChecksumRun:
             root = os.open(options.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
             cause = error.strerror or "it cannot be opened"
-            raise BadRequest(str(options.root), cause, "Name a directory") from error
+            raise BadRequest(options.name or str(options.root), cause, "Name a directory") from error
         memo, before = (path and ffi.new("char[]", os.fsencode(path)) for path in (options.memo, options.before))
         only = ffi.from_buffer(b"".join(path + b"\0" for path in options.only or ()))
         wanted = {
@@ -224,7 +226,7 @@ class ChecksumRun:
         finally:
             os.close(root)
         if failed:
-            raise _error(str(options.root), int(failure.code), os.fsdecode(ffi.string(failure.text)))
+            raise _error(options.name or str(options.root), int(failure.code), os.fsdecode(ffi.string(failure.text)))
         return self.progress()
 
 
