@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 import zlib
 from dataclasses import replace
-import re
 from pathlib import Path
 
 import pytest
