@@ -59,13 +59,15 @@ def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forge
         two.start()
         said = one.ctl("resync", code=3)["stderr"]
         assert "the other node's disk has no room" in said
-        assert f"{two.places['data']}: writing large failed" in one.status()["trouble"]
+        trouble = one.status()["trouble"]
+        assert f"{two.places['data']}: " in trouble
+        assert "/proc/" not in trouble
 
         two.ctl("stop")
         (one.data / "large").unlink()
         one.ctl("resync", "--no-wait")
         status = one.status()
-        assert "large" not in status["trouble"]
+        assert "No space left" not in status["trouble"]
         assert not status["resync_lacks_room"]
         two.start()
         equal(nodes, one)

@@ -28,7 +28,7 @@ from contextlib import suppress
 from typing import Any
 
 from farmd.base.errors import FarmError, Refused, reason_and_file
-from farmd.base.handles import scoped, through
+from farmd.base.handles import path_of, scoped, through
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
@@ -289,6 +289,8 @@ class SecondarySide:
             del self._outcomes[token]
             self.progress = None
         if "error" in answer:
+            folder = self._receiver_folder  # The cage knows it only by its descriptor.
+            answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             _log.warning("a pass or resync ended early: %s", answer["error"])
             self._make_room_if_full(answer["error"])
         self._say(answer)
