@@ -69,7 +69,7 @@ def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forge
         status = one.status()
         assert "No space left" not in status["trouble"]
         assert not status["resync_lacks_room"]
-        two.start()
+        two.start()  # Its own folder is on the full disk, too.
         equal(nodes, one)
         assert [node.status()["trouble"] for node in nodes.nodes] == ["", ""]
 

@@ -154,14 +154,17 @@ class LogKeeper:
                 if self.fs.stats().state is not MountState.PAIRED:
                     break
             self.await_tally(lambda: self._covered is not None)
-            try:
-                with self.changing() as log:
-                    if self._covered is None:
-                        raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
-                    log.checkpointed(self._covered)
-            except OSError as error:
-                self._failed(f"{_UNWRITABLE}: {reason(error)}")
-                raise KernelError("the checkpoint", _UNWRITABLE, SEE_LOG) from error
+            self._forget_covered()
+
+    def _forget_covered(self) -> None:
+        try:
+            with self.changing() as log:
+                if self._covered is None:
+                    raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+                log.checkpointed(self._covered)
+        except OSError as error:
+            self._failed(f"{_UNWRITABLE}: {reason(error)}")
+            raise KernelError("the checkpoint", _UNWRITABLE, SEE_LOG) from error
 
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
         """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.
