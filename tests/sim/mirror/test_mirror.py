@@ -47,7 +47,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
         extents_gone() as extents,
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
-        outcomes += [play(seed) for seed in (39, 83)]  # A primary steps down, and others stop.
+        outcomes.append(play(9))  # A primary steps down, and another stops.
         assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
     states.remove((BEGIN, MountState.REFUSING))  # The model begins so. Each mount begins where it leaves that.
@@ -82,32 +82,32 @@ def test_a_seed_always_gives_the_same_history() -> None:
 
 
 CATCHING_SEEDS = {
-    Mutant.ALONE_BEFORE_CAS: 1,
+    Mutant.ALONE_BEFORE_CAS: 55,
     Mutant.CLAIM_REPLACED: 2,
     Mutant.CONSISTENT_BEFORE_FLUSH: 15,
-    Mutant.JOURNAL_CLEARED_EARLY: 57,
+    Mutant.JOURNAL_CLEARED_EARLY: 33,
     Mutant.ANY_BASE: 2,
-    Mutant.OVERWRITTEN_FIRST: 11,
+    Mutant.OVERWRITTEN_FIRST: 31,
     Mutant.OLD_FLUSH: 31,
-    Mutant.CLAIM_TAKEN_UP: 34,
-    Mutant.READING_BELIEVED: 5,
+    Mutant.CLAIM_TAKEN_UP: 154,
+    Mutant.READING_BELIEVED: 177,
     Mutant.HANDOVER_FORGOTTEN: 79,
-    Mutant.MARK_AFTER_WRITE: 8,
-    Mutant.MASK_BELIEVED: 8,
+    Mutant.MARK_AFTER_WRITE: 2,
+    Mutant.MASK_BELIEVED: 2,
     Mutant.EVICTED_EARLY: 6,
-    Mutant.COOLED_PAIRED: 170,
-    Mutant.LOSS_FORGIVEN: 8,
-    Mutant.SENT_TOO_MUCH: 15,
-    Mutant.FAILURE_FORGOTTEN: 43,
-    Mutant.NO_INHERITANCE: 77,
+    Mutant.COOLED_PAIRED: 6,
+    Mutant.LOSS_FORGIVEN: 11,
+    Mutant.SENT_TOO_MUCH: 19,
+    Mutant.FAILURE_FORGOTTEN: 11,
+    Mutant.NO_INHERITANCE: 343,
     Mutant.NO_ARBITER: 2,
-    Mutant.LOG_IGNORED: 14,
+    Mutant.LOG_IGNORED: 21,
     Mutant.STALE_COPY: 6,
-    Mutant.SETTLED_IN_CACHE: 95,
-    Mutant.SYNC_NOT_AWAITED: 64,
-    Mutant.ACK_BEFORE_SWITCH: 2,
-    Mutant.THAWED_EARLY: 8,
-    Mutant.DONE_OVERTAKES: 142,
+    Mutant.SETTLED_IN_CACHE: 63,
+    Mutant.SYNC_NOT_AWAITED: 6,
+    Mutant.ACK_BEFORE_SWITCH: 0,
+    Mutant.THAWED_EARLY: 6,
+    Mutant.DONE_OVERTAKES: 62,
     Mutant.LATE_MESSAGES: 213,
     Mutant.REPAIR_UNMARKED: 117,
     Mutant.CHANGE_UNNOTED: 0,
