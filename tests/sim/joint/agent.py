@@ -19,6 +19,7 @@ from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import agent, arbiters
+from farmd.mirror.node.agentfiles import core_settings
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.promotion_times import PromotionTimes
@@ -188,7 +189,7 @@ class SimAgent(agent.Agent):
             snapshot=SimpleNamespace(
                 look=self._look_at_snapshot, check=_nothing, record=None, untouched_record=None, lost=""
             ),
-            resync=SimpleNamespace(running=None, progress=lambda: None, last=None),
+            resync=SimpleNamespace(running=None, progress=lambda: None, last=None, failures_for_room=0),
             throttle=SimpleNamespace(shown=dict),
             comparisons=SimpleNamespace(job=None),
             files=SimpleNamespace(image=None),
@@ -196,7 +197,7 @@ class SimAgent(agent.Agent):
         self.peer.handlers["takes-over"] = self._delay_claim
         self.old_application = OldApplication(self.peer)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)
-        settings = replace(agent._settings(self.config), mirror=MIRROR, wall_offset_ns=0)
+        settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0)
         self.core = MirrorCore(settings, host.record.read(), lambda: host.world.random.getrandbits(63) + 1)
         self.calls = _Calls(self)
         host.boot, host.arbiter = host.boot + 1, False

@@ -108,9 +108,9 @@ CATCHING_SEEDS = {
     Mutant.ACK_BEFORE_SWITCH: 0,
     Mutant.THAWED_EARLY: 6,
     Mutant.DONE_OVERTAKES: 62,
-    Mutant.LATE_MESSAGES: 213,
-    Mutant.REPAIR_UNMARKED: 117,
-    Mutant.CHANGE_UNNOTED: 0,
+    Mutant.LATE_MESSAGES: 1697,
+    Mutant.REPAIR_UNMARKED: 259,
+    Mutant.CHANGE_UNNOTED: 1,
 }
 
 
