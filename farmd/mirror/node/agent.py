@@ -222,10 +222,8 @@ class Agent:
                 self.journal.clear()
             case do.PublishEvent():
                 self.publish_event(command)
-            case do.OrderDone():
-                self._answer_order(command.order, self._mount_error)
-            case do.OrderRefused():
-                self._answer_order(command.order, command.error)
+            case do.OrderDone() | do.OrderRefused():
+                self._answer_order(command)
             case do.StopAgent():
                 self._halted = True
 
@@ -387,7 +385,8 @@ class Agent:
         cause = f"nobody knows whose data are newest until the arbiter answers: {silence.cause}"
         return TimedOut("promote", cause, f"{silence.next_step}. This node is primary as soon as it answers")
 
-    def _answer_order(self, order: Order, error: FarmError | None) -> None:
+    def _answer_order(self, command: do.OrderDone | do.OrderRefused) -> None:
+        order, error = command.order, command.error if isinstance(command, do.OrderRefused) else self._mount_error
         self.promotion_times.end(order, error)
         answer = self._orders.get(id(order))
         if answer is None or answer.done():

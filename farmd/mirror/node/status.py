@@ -65,8 +65,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "arbiter": config.arbiter,
         "encrypted": config.keys is not None,
         "peer": _peer(agent, connected=status.connected),
-        "stalls": stats.get("stalls", 0),
-        "lag": {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)},
+        **_stream(stats),
         "dirty": _dirty(stats, status.record.history) if is_primary and not in_sync else None,
         "resync": _resync(agent),
         "resync_halted": status.resync_halted,
@@ -82,6 +81,11 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
+
+
+def _stream(stats: dict[str, Any]) -> dict[str, Any]:
+    lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
+    return {"stalls": stats.get("stalls", 0), "lag": lag}
 
 
 def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
