@@ -47,7 +47,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
         extents_gone() as extents,
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
-        outcomes.append(play(9))  # A primary steps down, and another stops.
+        outcomes += [play(seed) for seed in (9, 28, 160)]  # Rare ways: a primary steps down, others stop.
         assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
     states.remove((BEGIN, MountState.REFUSING))  # The model begins so. Each mount begins where it leaves that.
