@@ -196,7 +196,7 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """The connected peer has a whole copy, and its tally shows that this node was set back to an earlier moment."""
+        """The connected peer has a consistent copy, and its tally shows that this node was set back in time."""
         theirs = self.peer_hello
         return theirs is not None and theirs.consistent and self.hello().is_restored(theirs)
 
