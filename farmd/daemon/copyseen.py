@@ -75,10 +75,7 @@ def _way_out(status: Mapping[str, Any]) -> str:
         return "Mend that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
-    # Agents up to commit 19fbcc66 lack the key.
-    has_whole_state = status.get("has_whole_state", "--accept stale" in status.get("why", ""))
-    accept, loss = (
-        ("stale", "") if has_whole_state else ("inconsistent", ", though the files here are a mixture of old and new")
-    )
+    mixture = ", though the files here are a mixture of old and new"
+    accept, loss = ("stale", "") if status.get("has_snapshot") else ("inconsistent", mixture)
     last = f"Only if that server is lost for good, run {promote_order(status['name'], accept)}{loss}"
     return f"Start the other server: this copy waits for it. {last}"

@@ -337,8 +337,8 @@ class MirrorModule:
             self._tell("module.clients_woken", f"asks {counted(len(found), 'waiting client')} to connect again")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
-        is_whole = not (status.get("split") or status.get("half_synced"))
-        return seen_of(status, (is_whole and status.get("trouble")) or status["why"])
+        is_consistent = not (status.get("split") or status.get("half_synced"))
+        return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
 
     async def _tend_mirror(self) -> CopySeen:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""

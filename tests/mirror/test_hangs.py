@@ -124,4 +124,4 @@ def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> Non
         write(one.data / "meanwhile", b"committed")
         two.ctl("start")
         equal(nodes, one)
-        until("the snapshot is gone", lambda: not (two.home / ".data.farmd-whole").exists())
+        until("the snapshot is gone", lambda: not (two.home / ".data.farmd-snapshot").exists())

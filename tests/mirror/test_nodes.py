@@ -179,14 +179,14 @@ def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_t
         (one.data / "table").write_bytes(os.urandom(16 * MB))
         waits.touch()
         two.ctl("start")
-        two.wait("an untouched target", lambda status: "this copy is still whole" in status["why"])
+        two.wait("an untouched target", lambda status: "this copy is still consistent" in status["why"])
         one.kill()
         two.wait("whole", lambda status: not status["peer"]["connected"] and not status["half_synced"])
 
         waits.unlink()
         one.ctl("start")
         one.ctl("promote")
-        two.wait("changed", lambda status: "there is only one whole copy" in status["why"])
+        two.wait("changed", lambda status: "there is only one consistent copy" in status["why"])
 
 
 def test_a_half_synced_copy_is_refused() -> None:

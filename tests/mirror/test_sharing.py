@@ -114,7 +114,7 @@ def snapshot_events(node: MirrorNode) -> list[str]:
 
 
 @pytest.mark.parametrize("disk", [Xfs, Btrfs, Subvolume])
-def test_the_last_whole_state_is_there_until_a_resync_has_ended(disk: type[Disk]) -> None:
+def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk]) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
         files = cut_a_resync(nodes)
@@ -130,11 +130,11 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
         cut_a_resync(nodes)
         mixture = {path.name: path.read_bytes() for path in two.data.iterdir()}
 
-        run("sh", "-c", harm, two.home / ".data.farmd-whole")
+        run("sh", "-c", harm, two.home / ".data.farmd-snapshot")
 
-        status = two.wait("without a snapshot", lambda status: not status["has_whole_state"], 10)
+        status = two.wait("without a snapshot", lambda status: not status["has_snapshot"], 10)
         assert "is kept" not in status["why"]
-        assert ".data.farmd-whole" in status["why"]
+        assert ".data.farmd-snapshot" in status["why"]
         assert len(snapshot_events(two)) >= 1
         assert "--accept inconsistent" in two.refused("promote", "--accept", "stale")
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == mixture

@@ -194,8 +194,8 @@ def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None
 
     refusal = _refusal(_node(record).handle(0, Ordered(Promote(Accept.STALE))))
     assert "half-synced" in refusal
-    assert refusal.endswith("--accept inconsistent"), "its last whole state was not kept"
-    order = Promote(has_whole_state=True)
+    assert refusal.endswith("--accept inconsistent"), "its last consistent state was not kept"
+    order = Promote(has_snapshot=True)
     assert _refusal(_node(record).handle(0, Ordered(order))).endswith("--accept stale")
     assert _claim(_node(record).handle(0, Ordered(Promote(Accept.INCONSISTENT)))).forced
 
@@ -295,7 +295,7 @@ def _resyncs(commands: list[Command]) -> bool:
 
 
 def test_a_full_copy_is_overwritten_when_there_is_room_again_on_a_primary_that_was_full_itself() -> None:
-    """With more room here than there, the resync would overwrite half of a whole copy, and never end."""
+    """With more room here than there, the resync would overwrite half of a consistent copy, and never end."""
     for here_too in (True, False):
         node = _synced()
         node.handle(0, DiskSpace(here_too))

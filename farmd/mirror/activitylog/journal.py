@@ -94,7 +94,7 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
         found = _read_half(mirror, half())
         if found is not None:
             return found
-    raise JournalDamaged("no half of the journal has a whole dump of this mirror")
+    raise JournalDamaged("no half of the journal has an intact dump of this mirror")
 
 
 def blocks_of(half: bytes) -> Half:

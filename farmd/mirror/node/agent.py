@@ -317,7 +317,7 @@ class Agent:
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 
     @property
-    def has_whole_state(self) -> bool:
+    def has_snapshot(self) -> bool:
         """The copy is half-synced and has a snapshot, and no peer is connected that could finish the resync."""
         return self.core.record.half_synced and self.peer.control is None and self.snapshot.record is not None
 

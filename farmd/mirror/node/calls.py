@@ -135,8 +135,8 @@ class AgentCalls:
             await self._pack()
         if agent.core.record.half_synced:
             await agent.snapshot.check()
-        order = replace(order, has_whole_state=agent.has_whole_state)
-        if order.accept is Accept.STALE and order.has_whole_state:
+        order = replace(order, has_snapshot=agent.has_snapshot)
+        if order.accept is Accept.STALE and order.has_snapshot:
             await agent.restore_snapshot()
         return order
 

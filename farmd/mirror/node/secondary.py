@@ -71,7 +71,7 @@ class SecondarySide:
             files.root,
         )
         self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
-        self._announced: dict[int, Message] = {}
+        self._expected: dict[int, Message] = {}
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
         self._child: ChildProcess | None = None
         self._with_stream: ChildProcess | None = None
@@ -98,7 +98,7 @@ class SecondarySide:
         """The last pass or resync has found the disk full."""
         self._is_read_from_disk = False
         """A pass of this resync has read all of an untrusted copy past the page cache."""
-        peer.handlers |= {"announce": self._announce, "names": self._take_names, "pace": self._pace}
+        peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
         peer.on_socket = self._on_socket
 
     def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
@@ -108,13 +108,13 @@ class SecondarySide:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
         self._start_if_complete(token)
 
-    def _announce(self, message: Message) -> None:
+    def _expect(self, message: Message) -> None:
         """The primary says what the connection with this token will be for."""
         if message["kind"] == "stream":
             self._replaced = self._with_stream
-        self._announced[message["token"]] = message
-        while len(self._announced) > _MOST_WAITING:
-            self._announced.pop(next(iter(self._announced)))
+        self._expected[message["token"]] = message
+        while len(self._expected) > _MOST_WAITING:
+            self._expected.pop(next(iter(self._expected)))
         self._start_if_complete(message["token"])
 
     def _take_names(self, message: Message) -> None:
@@ -134,7 +134,7 @@ class SecondarySide:
         for _, sock in self._unmatched.values():
             sock.close()
         self._unmatched.clear()
-        self._announced.clear()
+        self._expected.clear()
         self._names.clear()
         async with self._child_lock:
             self.begin_stopping()
@@ -183,9 +183,9 @@ class SecondarySide:
             self.on_failed_disk()
 
     def _start_if_complete(self, token: int) -> None:
-        if token not in self._announced or token not in self._unmatched:
+        if token not in self._expected or token not in self._unmatched:
             return
-        message, (kind, sock) = self._announced.pop(token), self._unmatched.pop(token)
+        message, (kind, sock) = self._expected.pop(token), self._unmatched.pop(token)
         changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
         refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
         if kind.wire_name != message["kind"] or (changes and not self.receiving):

@@ -2,11 +2,11 @@
 """A snapshot of a secondary's copy from before a resync. During the resync the copy mixes old and new files.
 
 If the primary is lost during the resync, `promote --accept stale` restores the copy from its snapshot. The snapshot
-lies beside the replicated directory, in `.NAME.farmd-whole`, until the resync has ended. When the snapshot is durable,
-the agent writes the matching record to `FOLDER/whole`. A snapshot needs a file system whose files can share blocks
+lies beside the replicated directory, in `.NAME.farmd-snapshot`, until the resync ends. When the snapshot is durable,
+the agent writes the matching record to `FOLDER/snapshot`. A snapshot needs a file system whose files can share blocks
 (XFS, Btrfs), and a directory that is not itself a mount point.
 
-People can change or remove the snapshot like any folder. So the agent keeps its fingerprint in `FOLDER/whole.sum`, and
+People can change or remove the snapshot like any folder. The agent keeps its fingerprint in `FOLDER/snapshot.sum`, and
 restores only a snapshot that still has this fingerprint.
 """
 
@@ -41,7 +41,7 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
-_WHOLE = "whole"
+_SNAPSHOT = "snapshot"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
@@ -54,10 +54,10 @@ class CopySnapshot:
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder, self._config = folder, config
-        self._path = folder / "whole"
+        self._path = folder / "snapshot"
         self.before = folder / RECEIVER_FOLDER / "before"
         """This file holds the record that the copy had before the resync. It is emptied before anything changes."""
-        self._fingerprint = folder / "whole.sum"
+        self._fingerprint = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
         """A resync could not begin, because the snapshot of this generation was still being made."""
@@ -166,21 +166,21 @@ class CopySnapshot:
 
     @property
     def _places(self) -> list[Path]:
-        return [beside(each, _WHOLE) for each in self._config.directories]
+        return [beside(each, _SNAPSHOT) for each in self._config.directories]
 
     def _make(self, record: MirrorRecord) -> None:
         self._remove()
         try:
             for each in self._config.directories:
-                if each.own_mount or not can_share(beside(each, _WHOLE)):
+                if each.own_mount or not can_share(beside(each, _SNAPSHOT)):
                     self._remove()
                     return
-                share_tree(backing(self._folder, each), beside(each, _WHOLE))
+                share_tree(backing(self._folder, each), beside(each, _SNAPSHOT))
             replace_file(self._fingerprint, _fingerprint(self._places))
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
             self._remove()
-            self.lost = f"no snapshot of its last whole state could be made ({reason_and_file(error)})"
+            self.lost = f"no snapshot of this copy could be made ({reason_and_file(error)})"
 
     def _check(self) -> None:
         began = time.monotonic()
@@ -193,7 +193,7 @@ class CopySnapshot:
         if self._path.exists():  # else it was removed on purpose meanwhile
             # What is left of a damaged snapshot stays until the resync ends: people may want to rescue files from it.
             self._is_damaged = bool(damage)
-            self.lost = damage and f"the snapshot of its last whole state in {self._shown} {damage}"
+            self.lost = damage and f"its snapshot in {self._shown} {damage}"
 
     @property
     def _shown(self) -> str:
@@ -202,7 +202,7 @@ class CopySnapshot:
     def _give_up(self) -> None:
         if self._path.exists():
             self._remove()
-            self.lost = f"the snapshot of its last whole state in {self._shown} was removed to make room for the resync"
+            self.lost = f"its snapshot in {self._shown} was removed to make room for the resync"
 
     def _remove(self) -> None:
         with suppress(FileNotFoundError):
@@ -217,7 +217,7 @@ class CopySnapshot:
     def _restore(self) -> None:
         self._refuse_if_damaged()
         for each in self._config.directories:
-            source, target = beside(each, _WHOLE), backing(self._folder, each)
+            source, target = beside(each, _SNAPSHOT), backing(self._folder, each)
             try:
                 _clear_names(source, target)
                 share_tree(source, target, or_copy=True)

@@ -54,7 +54,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "half_synced": status.record.half_synced,
-        "has_whole_state": agent.has_whole_state,
+        "has_snapshot": agent.has_snapshot,
         "split": status.split_brain,
         "newer": _newer(agent) if status.connected and not status.split_brain else None,
         "full": status.full,
@@ -118,10 +118,10 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:
-        return f"; its last whole state ({kept.generation}) is kept: promote --accept stale restores that state"
+        return f"; its last consistent state ({kept.generation}) is kept: promote --accept stale restores that state"
     if agent.snapshot.untouched_record is not None:
-        return "; nothing has changed here yet, so this copy is still whole"
-    only_one = "; until that ends there is only one whole copy" if phase is MirrorPhase.TARGET else ""
+        return "; nothing has changed here yet, so this copy is still consistent"
+    only_one = "; until that ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 
 

@@ -114,7 +114,7 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
     if state.phase is not MirrorPhase.PRIMARY or not is_old or register.generation == record.generation:
         return
     if state.peer_sync is PeerSync.SYNCED:
-        announce_generation(state, now_ns, lost=register)
+        send_done(state, now_ns, lost=register)
     elif state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE:
         rewrite_register(state, now_ns, register)
 
@@ -126,7 +126,7 @@ def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> Non
     ask_arbiter(state, now_ns)
 
 
-def announce_generation(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
+def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
     """Say `Done` to a peer that has all data.
 
     `lost`: a register that has lost this node's generation. This node claims it after the peer's `Consistent`.
@@ -203,7 +203,7 @@ def _go_on(state: MirrorState, now_ns: int) -> None:
     """The primary's claim was granted. Send the new generation to the peer if that is in sync; else go on alone."""
     state.step_down_at_ns = FAR_NS
     if state.peer_sync is PeerSync.SYNCED:
-        announce_generation(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.
+        send_done(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.
     elif state.peer_sync is not PeerSync.CONFIRMING and state.gate is not AckGate.ALONE:
         state.set_gate(AckGate.ALONE)
         state.publish(

@@ -29,7 +29,7 @@ class Promote:
     """Become primary."""
 
     accept: Accept = Accept.NOTHING
-    has_whole_state: bool = False
+    has_snapshot: bool = False
     """This copy is half-synced, but has a snapshot from before the resync. `Accept.STALE` restores that first."""
 
 

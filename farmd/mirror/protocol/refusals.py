@@ -70,12 +70,12 @@ def out_of_touch(state: MirrorState) -> Refused:
 
 def half_synced(state: MirrorState, order: Promote) -> Refused:
     """This copy is a mixture of old and new files."""
-    kept = "; its last whole state is kept" if order.has_whole_state else ""
+    kept = "; its last consistent state is kept" if order.has_snapshot else ""
     return Refused(
         "promote",
         f"this copy is half-synced: {state.why_half_synced}, so its files are a mixture of old and new{kept}",
         f"Start {state.peer_name} and let the resync end; only if it is lost for good",
-        (Accept.STALE if order.has_whole_state else Accept.INCONSISTENT).word,
+        (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
     )
 
 

@@ -101,7 +101,7 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
     if state.peer_sync is PeerSync.SENT and not (claim is not None and claim.forced):
         state.step_down_at_ns = FAR_NS
         state.set_gate(AckGate.PEER)
-        claims.announce_generation(state, now_ns)
+        claims.send_done(state, now_ns)
 
 
 def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:

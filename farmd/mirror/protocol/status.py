@@ -69,7 +69,7 @@ def _why(state: MirrorState) -> str:
     if not state.record.consistent:
         return "this copy holds nothing of the mirror yet"
     if state.session is None:
-        return f"not known: {peer} is not connected; this copy is whole, but may be old"
+        return f"not known: {peer} is not connected; this copy is consistent, but may be old"
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
     if state.is_restored:
