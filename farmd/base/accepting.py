@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 BACKLOG = 1024
 """Callers that wait in the kernel. When it is full nobody gets through, whoever filled it."""
 MAX_STRANGERS = 64
-"""The most callers that have not been let in yet. Each costs 256 KiB while it may begin with TLS."""
+"""The most callers that have not been let in yet. With TLS each costs 256 KiB, even before it has sent a byte."""
 _AT_ONCE = 16
 """Connections that are accepted in one turn of the event loop."""
 _NO_DESCRIPTORS_S = 0.2
@@ -44,7 +44,7 @@ class Acceptor:
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
 
     async def end(self, patience_s: float) -> None:
-        """Accept no more. After `patience_s` who is a stranger still is cut off."""
+        """Accept no more. Wait `patience_s`, then cut off the callers that are still strangers."""
         asyncio.get_running_loop().remove_reader(self._listener.fileno())
         if self._retry is not None:
             self._retry.cancel()
@@ -83,7 +83,7 @@ class Acceptor:
         _cut_off(self._strangers.pop(task)[0])
         self._cut += 1
         if self._cut % MAX_STRANGERS == 0:
-            # What TLS leaves behind refers to itself. Python would let hundreds of megabytes come together.
+            # Ended TLS connections leave reference cycles. Python alone would let hundreds of megabytes pile up.
             gc.collect()
 
 

@@ -24,7 +24,7 @@ def has(place: Path | int) -> bool:
 
 
 def is_mount_point(path: Path) -> bool:
-    """As `Path.is_mount`, which takes every subvolume for a mount point because of its device number."""
+    """Whether `path` is a mount point. `Path.is_mount` says yes for every subvolume, as it goes by device numbers."""
     if not path.is_mount():
         return False
     return not has(path) or _mount_of(path) != _mount_of(path / "..")
@@ -73,7 +73,7 @@ def overwrite_in_place(fd: int) -> None:
 
 
 def set_in_place(fd: int, wanted: bool) -> None:
-    """Set that for an empty file or a folder. Two files share blocks only if they are alike in it. Raises OSError."""
+    """Set `is_in_place` of an empty file or a folder. Files that differ in it cannot share blocks. Raises OSError."""
     fcntl.ioctl(fd, _SET_FLAGS, _FLAGS.pack(_flags(fd) & ~_IN_PLACE | _IN_PLACE * wanted))
 
 

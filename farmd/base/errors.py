@@ -133,8 +133,9 @@ class ConfigError(FarmError):
 
 
 def reason(error: object, without_words: str = "") -> str:
-    """Why something failed, in the system's words if it has any. Those of asyncio are none: they name an address that
-    is known, or the failures at all addresses of a name.
+    """Why something failed, in the system's words if it has any. `without_words`: the text for an error without one.
+
+    asyncio's "Connect call failed" only lists addresses, so the words for its error number are used instead.
     """
     if connecting := re.search(r"\[Errno (\d+)\] Connect call failed", str(error)):
         return os.strerror(int(connecting[1]))

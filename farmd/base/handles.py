@@ -34,7 +34,7 @@ def scoped(fd: int) -> OpenFd[int]:
 
 
 def through(fd: int) -> str:
-    """A path to the inode behind `fd`, also O_PATH. It leads to a symlink itself, and below what is mounted over."""
+    """A path to the very inode behind `fd` (also O_PATH), even if that is a symlink or a mount hides it now."""
     return f"/proc/self/fd/{fd}"
 
 

@@ -32,7 +32,7 @@ class HttpLine:
     """One connection for several requests, one at a time. After a timeout (`asyncio.timeout`) call `close`."""
 
     def __init__(self, connection: Connection, cut_at: int = 0) -> None:
-        """`cut_at`: of a longer body only this many bytes are read."""
+        """`cut_at`: stop reading a body once it has more bytes than this. What was read is returned uncut."""
         self._reader, self._writer = connection
         self._http = h11.Connection(h11.CLIENT)
         self._cut_at = cut_at

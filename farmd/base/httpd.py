@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one HTTP server. It serves the local API on a unix socket, and health URLs and metrics on the network.
+"""The one HTTP server. It serves the local API on a unix socket, and farm-web, health URLs and metrics on the network.
 
 This module binds the API's socket itself, so that nobody can connect before the socket has its mode.
 """
@@ -37,7 +37,7 @@ OWN, ANYBODY = 0o117, 0o111
 """The umask of a socket: mode 0660 for root and its group, or 0666 for every user of this server."""
 _HANDSHAKE_S = 5.0
 _BEGIN_S = 0.01
-"""For connections that were accepted when the server stops."""
+"""When the server stops, connections that it has just accepted get this long to be let in."""
 _PASSED_ON = "FARMD_LISTENERS"
 """In the environment: the sockets, by name, that this process has from before it became another program (execve)."""
 
@@ -47,8 +47,8 @@ class ClientLimits:
     """What strangers may take where anybody can connect."""
 
     connections: int = 64
-    """When one more comes, one that waits for no answer is closed if there is one: the oldest of the address (or local
-    user) that has the most connections. So a stranger who holds connections open keeps nobody out."""
+    """When one more comes, another is closed, if possible one that waits for no answer: the oldest of the address (or
+    local user) that has the most connections. So a stranger who holds connections open keeps nobody out."""
     patience_s: float = 3.0
     """For a whole connection, answer included."""
     waits_for_answers: bool = False

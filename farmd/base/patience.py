@@ -25,9 +25,9 @@ class PatientWriter:
         return self._last is not None and not self._last.done()
 
     def do(self, action: Callable[[], None]) -> None:
-        """Returns when `action` is done, and raises what it raised; or without that if the disk takes longer.
+        """Start `action`, and wait up to `_PATIENCE_S` for it. If it ends in that time, raise what it raised.
 
-        What comes behind it meanwhile is not waited for at all.
+        While an earlier action is not done, `action` is queued behind it, and the call does not wait.
         """
         within_s = 0.0 if self.is_behind else _PATIENCE_S
         self._last = self._thread.submit(action)

@@ -15,7 +15,7 @@ _PHASE_S = random.random()
 
 
 async def is_set_within(event: asyncio.Event, within_s: float | None) -> bool:
-    """Wait for `event`, at most so long, or until it is set; whether it is."""
+    """Wait up to `within_s` for `event`; None: without a limit. Returns whether it is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(within_s):
             await event.wait()
@@ -23,11 +23,10 @@ async def is_set_within(event: asyncio.Event, within_s: float | None) -> bool:
 
 
 def to_next(every_s: float, after_s: float = 0.0) -> float:
-    """Seconds until this process does again what it does every `every_s`, one second or a part or a multiple of it;
-    `after_s` at the earliest.
+    """Seconds until the next turn of work that is done every `every_s`; at least `after_s`.
 
-    All that is due then wakes it once. Each wake takes more processor time than most of this work, as others have
-    taken the caches meanwhile.
+    Choose a second, or a fraction or multiple of it. Then the turns of all such work fall together, and the process
+    wakes once for them. A wake costs more processor time than most of this work, because the caches are cold.
     """
     return after_s + every_s - (time.monotonic() + after_s + _PHASE_S) % every_s
 

@@ -32,7 +32,7 @@ class RevisionArchive:
     """The folder `revisions` in the state folder.
 
     `TIME-DIGEST.json` is a revision, with mode 0600 because it holds keys. `placed` names the installed revision.
-    `used` holds the files with which farmd last came up.
+    `used` holds the files with which farmd last came up. It is renamed to `left` when this server leaves its farm.
     """
 
     def __init__(self, state_dir: Path) -> None:
@@ -99,7 +99,7 @@ class RevisionArchive:
         return None
 
     def set_used(self, files: ClusterFiles | None) -> None:
-        """For `used`. Raises OSError."""
+        """Set what `used` returns, and forget `left`. Raises OSError."""
         (self._folder / "left").unlink(missing_ok=True)
         if files is None:
             (self._folder / "used").unlink(missing_ok=True)

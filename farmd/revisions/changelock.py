@@ -36,7 +36,8 @@ class ChangeLock:
     def grant(self, newest: Revision, wanted: Revision, based_on: RevisionRank, now_ns: int) -> None:
         """Grant the lock for making `wanted` out of the revision at `based_on`.
 
-        Refused if this server has a newer one, or if the lock is granted for another revision.
+        Refused if this server has a newer one, if the lock is granted for another revision, or if `wanted` is not
+        later than all revisions that had the lock before.
         """
         if newest.rank > based_on:
             raise overtaken(newest)

@@ -27,7 +27,8 @@ _CLASS = 0xC0
 """The traffic class that `farmd.cluster.engine.transport` gives all heartbeats."""
 _HOPS = 1
 _LONG_NS, _BREAK_NS = 10_000_000_000, 1_000_000_000
-"""An unneeded detour by broadcast ends after ten seconds. A needed one goes on without a break of a second."""
+"""A *detour*: a member gets broadcast frames. It ends ten seconds after its last reason, so only a longer one shows a
+theft. After a break of a second it counts as a new detour."""
 
 
 class Thefts:

@@ -90,7 +90,7 @@ class FilterWriter:
         return self.deadline_ns > boot_ns()
 
     def close(self) -> None:
-        """Accept nothing, whatever it has. The lease first, as it closes everything at once."""
+        """Close the filter, whatever an earlier engine wrote there. The lease first, as that closes all at once."""
         self.renew(0)
         for group in range(len(self.planes)):
             if self._kernel is not None:

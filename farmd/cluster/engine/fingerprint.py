@@ -12,7 +12,7 @@ from farmd.config.modulepair import check_contents
 
 
 def fingerprint(config: FarmConfig) -> str:
-    """A hash over what an engine cannot change while it runs: its farm, its number, and whether it filters."""
+    """A hash over what a running engine cannot change: farm, number, role, whether it filters, and `pin_dir`."""
     parts = (
         config.farm,
         config.me.id,

@@ -22,7 +22,7 @@ def read_key_file(path: Path) -> KeyRing:
     """The key ring in `path`.
 
     Raises:
-        ConfigError: missing, unreadable, malformed, or readable by others and not to be closed to them.
+        ConfigError: missing, unreadable, malformed, or others can read it and its mode cannot be changed.
     """
     try:
         with path.open("rb") as file:

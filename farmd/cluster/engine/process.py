@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The engine process: runs the membership core over UDP and the kernel, and does nothing else.
 
-It alone writes planes and lease. No disk, name service, subprocess or HTTP on this loop: if the engine is late, its
-node loses the lease. Commands of the core are executed strictly in order: "release, then promise" makes the farm
-exclusive. If a command fails, the lease is closed and the engine ends: the kernel may be behind what peers were told.
+It alone writes planes and lease. If it is late, its node loses the lease. So its loop uses no disk, name service or
+HTTP, and starts no process but its heir (`succession`) and its deputy (`deputy`).
+Commands of the core are executed strictly in order: "release, then promise" makes the farm exclusive. If a command
+fails, the lease is closed and the engine ends: the kernel may be behind what peers were told.
 """
 
 from __future__ import annotations

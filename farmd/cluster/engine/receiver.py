@@ -37,7 +37,7 @@ does not answer ARP, and sends them when the cable is back. Another network has 
 _QUIET_NS = 2 * _SIEGE_NS
 """After this time without rubbish, the next rubbish is a new matter."""
 _NUMBERS_S = 0.01
-"""For this long a siege lets a datagram's number in again. Its copies from other heartbeat networks come sooner."""
+"""How often a siege renews the numbers that it lets in. Until then copies from other heartbeat networks get in, too."""
 _STRANGE = frozenset({DropReason.SHORT, DropReason.FOREIGN, DropReason.UNKNOWN_KEY, DropReason.FORGED})
 """A sender that knows a key causes none of these. Replayed datagrams are recognised by their number."""
 _OF_ANOTHER_KEY = (DropReason.UNKNOWN_KEY, DropReason.FORGED)

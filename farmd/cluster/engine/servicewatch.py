@@ -3,11 +3,11 @@
 
 Three signs say no: the daemon says that this host lacks what clients need; a service interface has no carrier, so that
 its clients get nothing; or nobody is heard on the service network (a member's first address) while another network
-carries heartbeats as ever. A node that says no hands its buckets over at once: quicker than being found dead, and
-better than serving nobody. If all nodes say no, each keeps its buckets and serves the clients that reach it.
+carries heartbeats as ever. A node that says no is *unfit*. The others take its buckets after a short wait
+(`farmd.cluster.protocol.patience`). If all nodes say no, each keeps its buckets and serves the clients that reach it.
 
-The last sign counts only with two other members. In a farm of two, both servers would say no when they hear each other
-by the second network only. The server whose cable is good would be given up with the other.
+The last sign counts only with two or more other members. In a farm of two, both servers would say no when they hear
+each other by the second network only. The server whose cable is good would be given up with the other.
 """
 
 from __future__ import annotations

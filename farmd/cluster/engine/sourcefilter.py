@@ -2,7 +2,7 @@
 """Has the kernel drop datagrams that come from no member, before they cost the engine anything.
 
 A classic BPF program on the socket, which needs no privilege, looks at the source address in the IP header. In a flood
-from members' addresses it looks at the sequence number in ours instead: strangers cannot tell which one comes next.
+from members' addresses it looks at our sequence number instead: strangers cannot tell which one comes next.
 """
 
 from __future__ import annotations

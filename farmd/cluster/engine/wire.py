@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Messages as datagrams: encrypted, authentic, never accepted twice, never from an earlier session.
 
+An *incarnation* is one run of a node's engine; its boot id names it. We have a *session* with the incarnation of each
+node that answered our challenge last.
+
 Header, 28 bytes, authenticated as associated data, big-endian:
 
     magic and version 4 | key id 1 | frame 1 | sender 2 | cluster id 4 | boot id 8 | sequence number 8
@@ -59,7 +62,7 @@ _MOST_COPIES = 8
 """A datagram comes once by each network. A new incarnation is challenged on every one of them."""
 _STEP_BYTES = 3
 _LATE = 64 << 8 * _STEP_BYTES - 1
-"""A datagram that is this far behind is neither merely late nor a copy from a second network."""
+"""64 steps of average size. A datagram that far behind is neither merely late nor a copy from a second network."""
 _TELL_NS = 1_000_000_000
 _AHEAD, _AHEAD_OF_ALL = 32, 256
 """How many next sequence numbers are expected of one incarnation, and of all members together. Several are needed,
@@ -134,14 +137,17 @@ class _Cipher:
         self.aead = AESGCM(keys[:32])
         self._steps = keys[32:]
         self.seq = 0
-        """The highest number that was received under these keys."""
+        """The highest number that was received under these keys. Pieces count only when all of them have come."""
         self.copies = 0
         """How often that came."""
         self._pieces: dict[int, bytes] = {}
         self._pieces_seq = 0
 
     def join(self, seq: int, number: int, count: int, piece: bytes) -> bytes:
-        """Keep a piece of the message `seq`. Returns the message if it is complete now, else b""."""
+        """Keep a piece of the message `seq`. Returns the message if it is complete now, else b"".
+
+        Only one message is joined at a time: a piece of a later message ends an incomplete one.
+        """
         if seq < self._pieces_seq:
             return b""
         if seq > self._pieces_seq:

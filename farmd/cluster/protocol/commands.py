@@ -58,7 +58,7 @@ class WriteTables:
 
 @dataclass(frozen=True, slots=True)
 class Remember:
-    """Write `roll` to the disk, and call `Node.remembered` when it is there for good. Nothing waits for it."""
+    """Write `roll` to the disk, and call `Node.remembered` when it is durable. Later commands do not wait."""
 
     roll: Roll
 

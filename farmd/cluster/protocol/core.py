@@ -24,13 +24,13 @@ ballots carry the boot id of their proposer.
 5. *Release first.* On a higher ballot: close what it does not give me (everything, if my deadline is over), write
    that to the kernel, adopt the ballot, and only then say so. From here on no older view extends my deadline.
 6. *Clear, start.* A voter is clear under its ballot once every promise that it gave under a lower one is over, or the
-   node that got the promise has adopted this very ballot and so has released. The proposer, with the promises of a
-   majority and of all that it hears, sends START with the buckets in which live nodes have connections. A node opens
-   what it gained when it has START *and* a lease under the new view.
+   node that got the promise has adopted this very ballot and so has released. The proposer needs the message PROMISE
+   from a majority, and waits up to H/2 for the others that it hears. Then it sends START with the buckets in which live
+   nodes have connections. A node opens what it gained when it has START *and* a lease under the new view.
 7. *Restart.* Close everything at the start; stay silent as a voter for the longest Lp of any timing, + 50 ms.
 8. *Stall.* After an own stall > L/2 the shell drops what waits in its socket before calling here; a deadline that
    passed meanwhile closes everything before anything else is done.
-9. *Leave.* Propose without me; all answer, so nobody waits; then say goodbye.
+9. *Leave.* Ask the proposer for a view without me, and adopt it, so nobody waits for a promise; then say goodbye.
 10. *Shares.* `farmd.model.view.successor`: exact balance by weight, fewest moves.
 11. *Roll.* A majority is one of each list of the view's roll (`farmd.model.view.Roll`). A node adopts a view with
    another roll only when that roll is on the node's disk. A disk replaces its roll only by a roll that covers it: the
@@ -254,7 +254,7 @@ class Node:
         self._state.counted = True
 
     def gateway(self, now_ns: int, reachable: bool, asked_ns: int | None = None) -> list[Command]:
-        """Whether the gateway has answered at `asked_ns`; None: until further notice. For profile `available`."""
+        """Profile `available`: whether the gateway answered the question of `asked_ns`. None: the answer never ages."""
         alone.reach_gateway(self._state, now_ns, reachable, FAR_NS if asked_ns is None else asked_ns)
         return self.tick(now_ns)
 

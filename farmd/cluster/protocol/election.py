@@ -3,8 +3,8 @@
 
 One voter at a time leads: the lowest that hears a majority both ways. Each other voter waits two leases for every
 possible leader with a lower number, and then replaces a leader that cannot do its work. Asking (pre-vote) disturbs
-nobody; it collects how long each voter still stands by the silent node, so that the proposal goes out just before the
-last of these promises ends.
+nobody; it collects how long each voter still stands by the silent node, so that the proposal goes out just before
+fewer than a majority do.
 """
 
 from __future__ import annotations
@@ -226,9 +226,11 @@ class Election:
         return self._ended(base) if proven else base
 
     def _ended(self, base: Roll) -> Roll:
-        """`base` without its old lists; but only renumbered while a disk has a newer roll and would refuse that.
+        """`base` without its old lists. While some disk has a newer roll and would refuse that, return `base` with all
+        its lists under our ballot instead.
 
-        A quick disk that has written the very roll that we ask for is no reason: a slow disk would never catch up.
+        A disk that has written the very roll that we ask for does not count as newer. Otherwise quick disks would make
+        us ask for a new roll each time, and a slow disk would never catch up.
         """
         ended = base.ended(self._ballot)
         disks = [peer.disk for peer in self._state.peers.values() if peer.disk is not None]
@@ -262,7 +264,7 @@ class Election:
         self.step(now_ns)
 
     def _count(self, now_ns: int, wishes: Wishes) -> None:
-        """Enough answers? Then propose, or wait until the last promise to a silent node is nearly over."""
+        """Enough answers? Then propose, or wait until just before a silent node loses its majority of promises."""
         state, settings, roll = self._state, self._state.settings, self._roll
         steps = state.started and roll != state.view.roll
         beside = state.beside(now_ns)  # Their disks write our roll while they serve.

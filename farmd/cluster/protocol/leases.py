@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The arithmetic of leases: what a voter promises, and what a holder may conclude from it.
+"""The arithmetic of leases: what a voter promises, and what the node that gets the promise may conclude from it.
 
-A holder counts from before it sent (`Lease`), a voter from after it received (`Promises`), and the voter's span is
+That node counts from before it sent (`Lease`), a voter from after it received (`Promises`), and the voter's span is
 longer by twice the clock error. So a promise outlasts every lease that rests on it, whatever the network did.
 """
 

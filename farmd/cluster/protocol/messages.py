@@ -79,7 +79,7 @@ class Heartbeat:
     """It serves without its peer's consent (see `alone.py`)."""
     leaving: bool
     unfit: bool
-    """Clients cannot reach it: its service network is down."""
+    """Clients cannot reach it (`State.unfit`)."""
     counted: bool
     """`established` and `held` were counted under this view. Until then a zero does not mean that a drain is done."""
     established: int

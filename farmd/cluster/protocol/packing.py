@@ -14,7 +14,7 @@ from farmd.model.routes import MAX_HOLDERS
 from farmd.model.rules import MAX_GROUPS
 
 _LARGEST = 60_000
-"""Bytes of planes and holders: what a datagram takes, with room for its envelope."""
+"""The most bytes of deflated planes and holders in one START. All of its pieces must arrive, or none counts."""
 _GROUPS = struct.Struct(">B")
 
 Holders = tuple[tuple[bytes, ...], ...]
@@ -46,7 +46,7 @@ def unpack_planes(data: bytes) -> tuple[int, ...]:
 def pack_holders(contested: Sequence[int], holders: Holders) -> bytes:
     """The planes of all groups, and their layers.
 
-    Layers past what fits into a datagram are left out, last holders first: without a START nobody would serve.
+    Layers that do not fit into `_LARGEST` are left out, last holders first: without a START nobody would serve.
     """
     planes = b"".join(plane.to_bytes(PLANE_BYTES, "little") for plane in contested)
     planes = planes.ljust(_planes_maps(len(contested)) * BUCKETS, b"\0")

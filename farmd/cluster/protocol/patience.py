@@ -31,7 +31,7 @@ class SwitchPatience:
     _outage_ns: int | None = FAR_NS
     """Since when this voter hears no majority, or all members are unfit. None: no outage. FAR_NS: since its start."""
     _first_ns: int = NEVER_NS
-    """When the outage ended after which some member has not been heard yet."""
+    """When an outage ended. It moves on to a later outage only once every member has been heard since."""
     _begun_ns: int = NEVER_NS
     """When that outage began."""
     _back_ns: int = NEVER_NS

@@ -14,7 +14,7 @@ PROMPT_NS = 2_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Give `node` no new clients: it stays a member and owns nothing."""
+    """Give `node` no new clients that other nodes can serve as well. It stays a member."""
 
     node: NodeId
 

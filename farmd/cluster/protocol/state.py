@@ -51,7 +51,7 @@ class State:
     born_ns: int
     plane_of: PlaneOf
     disk: Roll | None
-    """The roll that a power loss would leave here; None on a node that never adopted a view."""
+    """The roll that a power loss would leave here; None on a node that never wrote one."""
     me: NodeId = field(init=False)
     peers: Peers = field(init=False)
     configs: dict[ConfigId, Settings] = field(init=False)
@@ -134,7 +134,7 @@ class State:
     leaving: bool = False
     halted: bool = False
     unfit: bool = False
-    """Clients cannot reach this node, though peers can: its service network is down."""
+    """Clients cannot reach this node: its service network is down, or its host lacks a VIP, interface or filter."""
     unfit_since_ns: int = 0
     deaf: bool = False
     """This node hears peers only by other networks: its service network is down, or another host gets its frames."""
@@ -356,7 +356,7 @@ class State:
         return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
 
     def outvotes(self, now_ns: int) -> bool:
-        """Whether our farm.toml shall come into force though it names no member: a majority of the voters has it.
+        """Whether our farm.toml shall come into force though it names no member of the view: most voters have it.
 
         The members are servers that were removed and run on. They never get that file, and they let in no node that
         lacks theirs.
