@@ -128,7 +128,8 @@ class TestLease:
         play = Playbook().serving().wait(600)
         assert play.lease() == 0
         assert play.own() == play.held() == 0
-        assert EventType.LEASE_LOST in [event.type for event in play.events()]
+        (lost,) = (event for event in play.events() if event.type is EventType.LEASE_LOST)
+        assert "ends its connections" in lost.text
         assert play.node.status(play.now_ns).phase is Phase.WAITING
 
     def test_it_is_regained_under_the_same_view(self) -> None:

@@ -308,7 +308,8 @@ def expire(state: State, now_ns: int) -> None:
         close_lease(state)
         if served:
             state.lost = True
-            state.tell(EventType.LEASE_LOST, "lease lost: this node serves nothing", epoch=state.view.epoch)
+            text = "lease lost: this node serves nothing; a new view now ends its connections in others' buckets"
+            state.tell(EventType.LEASE_LOST, text, epoch=state.view.epoch)
 
 
 def close(state: State, now_ns: int) -> None:
