@@ -3,7 +3,7 @@
 
 Other programs change a host, too: NetworkManager takes the VIPs off lo, netplan makes an interface again, a bond gets
 another MAC address. farmd checks each second, and at once when the kernel reports a change. It repairs what it can.
-While a repair fails, this node hands its buckets over.
+While a repair fails, or the kernel surely cannot answer clients, this node hands its buckets over.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
@@ -25,6 +26,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.unservedrules import UnservedRules
 from farmd.filter.control import Filter
 from farmd.host import impostor, interfaces, reach, setup, solicited, watch
+from farmd.host.answering import AnswerWatch
 from farmd.host.listeners import Listener
 from farmd.host.reach import Reach
 from farmd.host.watch import HostPicture
@@ -81,6 +83,9 @@ class HostKeeper(Part):
         """The host as it was when all was well; None: it has to be set up, as at the start and after a failure."""
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
+        self._answers = AnswerWatch()
+        self._is_needed = False
+        """Nobody else could take its clients. It stays while the fault lasts, or nodes would come and go by turns."""
         self._engine_knows = False
         """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
         self._impostors = Offenders[str](_SHOWN_S)
@@ -113,6 +118,7 @@ class HostKeeper(Part):
             why = self._nothing_on(silent) if rule in silent else theft or rival
             services.append(ServiceData(rule=rule.name, served=not why, why=why))
         found = [(self._isolation, self._remedy)] if self._isolation else []
+        found += [(fault.text, fault.remedy) for fault in self._answers.faults]
         step = "Find that host by its MAC address in the switch's table"
         found += [(self._rivals.sentence(rival), step) for rival in rivals]
         found += [(self._nothing_on(untold), START)] if untold else []
@@ -192,8 +198,20 @@ class HostKeeper(Part):
                 self._good = None
             if picture == self._good or not await self._mend(picture):
                 break
+        with suppress(KernelError):  # A fault whose repair was refused shows in `status`.
+            await self._keep_answering()
         await self._tell_engine(picture)
         await self._unserved.look()
+
+    async def _keep_answering(self) -> None:
+        before = self._answers.faults
+        if changes := await asyncio.to_thread(self._answers.look, self._config, monotonic()):
+            self._tell("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+        for fault in self._answers.faults:
+            if fault not in before:
+                self._tell("host.trouble", fault.text)
+        if before and not self._answers.faults:
+            self._tell("host.mended", "this host can answer its clients again")
 
     def _picture(self) -> HostPicture:
         config, me = self._config, self._config.me
@@ -258,11 +276,23 @@ class HostKeeper(Part):
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
         serves = self._trouble is None or (picture.serves and filtered)
+        serves = serves and not await self._gives_way()
         if serves and self._engine_knows:
             return
         self._engine_knows = False
         await self._engine.ask("host", serves=serves)
         self._engine_knows = serves
+
+    async def _gives_way(self) -> bool:
+        """Whether to hand over because some clients get no answer. The other clients must not lose their last node."""
+        if not any(fault.is_sure for fault in self._answers.faults):
+            self._is_needed = False
+            return False
+        report, me = await self._engine.report(), self._config.me.id
+        if (view := report.view) is not None:
+            others = {peer.id for peer in report.peers if peer.state not in SILENT} & (view.members - {me})
+            self._is_needed |= any(table[me] and not any(table[one] for one in others) for table in view.weights)
+        return not self._is_needed
 
     def _listen(self, names: Sequence[str]) -> None:
         """On these interfaces, join the VIPs' multicast groups and listen for other users of the virtual MAC."""

@@ -14,15 +14,15 @@ _ATTRIBUTE = struct.Struct("=HH")
 ERROR = struct.Struct("=i")
 """The start of `struct nlmsgerr`: 0, or a negative error number."""
 _ERROR, _DONE = 2, 3
-_REQUEST_DUMP = 0x301
+REQUEST, _REQUEST_DUMP = 0x1, 0x301
 _RECEIVE_BYTES = 1 << 16
 _KIND = 0x3FFF
 """Masks an attribute's type: without the flags for nested attributes and for network order."""
 
 
-def dump(protocol: int, kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
+def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[tuple[bytes, int, int]]:
     """(buffer, begin, end) of the body of every message with which the kernel answers. Raises OSError."""
-    request = HEADER.pack(HEADER.size + len(question), kind, _REQUEST_DUMP, 1, 0) + question
+    request = HEADER.pack(HEADER.size + len(question), kind, flags, 1, 0) + question
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol) as link:
         link.send(request)
         while True:
@@ -36,6 +36,8 @@ def dump(protocol: int, kind: int, question: bytes) -> Iterator[tuple[bytes, int
                     code = -ERROR.unpack_from(data, start + HEADER.size)[0]
                     raise OSError(code, os.strerror(code))
                 yield data, start + HEADER.size, start + length
+                if flags == REQUEST:
+                    return  # No end follows a single answer.
                 start += (length + 3) & ~3
 
 

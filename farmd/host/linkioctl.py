@@ -10,7 +10,7 @@ import struct
 _GET_MAC, _GET_FLAGS = 0x8927, 0x8913
 """SIOCGIFHWADDR, SIOCGIFFLAGS."""
 _MAC, _FLAGS = struct.Struct("16sH6s16x"), struct.Struct("16sh22x")
-_UP, _RUNNING = 0x1, 0x40
+_UP, _RUNNING, NO_ARP = 0x1, 0x40, 0x80
 _NONE = bytes(6)
 
 
@@ -26,12 +26,23 @@ def mac_of(name: str, ask: socket.socket) -> bytes:
 
 def carrier_of(name: str, ask: socket.socket) -> tuple[bool, bool] | None:
     """Whether interface `name` is switched on, and whether it has a carrier; None if it is not there."""
+    flags = _flags(name, ask)
+    return None if flags is None else (bool(flags & _UP), bool(flags & _RUNNING))
+
+
+def uses_arp(name: str, ask: socket.socket) -> bool | None:
+    """Whether interface `name` asks for its neighbours' MAC addresses, in both IP versions; None if it is not there."""
+    flags = _flags(name, ask)
+    return None if flags is None else not flags & NO_ARP
+
+
+def _flags(name: str, ask: socket.socket) -> int | None:
     try:
         answer = fcntl.ioctl(ask, _GET_FLAGS, _FLAGS.pack(_packed(name), 0))
     except OSError:
         return None
-    flags = _FLAGS.unpack(answer)[1]
-    return bool(flags & _UP), bool(flags & _RUNNING)
+    flags: int = _FLAGS.unpack(answer)[1]
+    return flags
 
 
 def _packed(name: str) -> bytes:

@@ -38,6 +38,7 @@ from farmd.base.errors import KernelError
 from farmd.config.farmconfig import FarmConfig
 from farmd.host.addresses import places
 from farmd.host.hostchanges import FILE, HostChanges, discard, load, save
+from farmd.host.linkioctl import NO_ARP
 from farmd.host.netlink import GONE, attempt, talk
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
@@ -110,6 +111,27 @@ def retire(config: FarmConfig) -> None:
     """
     work = _Work(config, load(config.run_dir), [])
     talk("VIPs on lo", lambda route: _drop_addresses(route, work, _retired(work)))
+
+
+def renew(config: FarmConfig, vip: Address) -> list[str]:
+    """Put a VIP on lo anew if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
+
+    def anew(route: Any) -> list[str]:
+        lo = route.link_lookup(ifname="lo")[0]
+        if attempt(partial(route.addr, "del", index=lo, address=str(vip), prefixlen=vip.max_prefixlen), GONE):
+            return []
+        _add_address(route, lo, vip)
+        return [f"VIP {vip} had lost its local route"]
+
+    return talk("VIPs on lo", anew) if str(vip) in load(config.run_dir).addresses else []
+
+
+def switch_arp_on(name: str) -> list[str]:
+    """Undo `ip link set NAME arp off`. Raises KernelError."""
+    talk(
+        f"interface {name}", lambda route: route.link("set", index=socket.if_nametoindex(name), flags=0, change=NO_ARP)
+    )
+    return [f"ARP was switched off on {name}"]
 
 
 def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import time
+from functools import partial
 
 import pytest
 
@@ -21,7 +22,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6, VIRTU
 from farmd.model.rules import Address
 from tests.lab.builds import edit
 from tests.lab.conftest import MakeFarm
-from tests.lab.reloads import file_of
+from tests.lab.reloads import file_of, reload, wait_in_force
 from tests.lab.test_delivery import url_of
 from tests.lab.test_faults import NODES
 from tests.lab.traffic import PATIENCE_S, curl, traffic
@@ -40,6 +41,10 @@ def everybody_is_served(farm: Farm) -> bool:
     """30 new connections by IPv4 and IPv6, spread over all nodes."""
     tries = [curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION), "-m", "1") for vip in (VIP, VIP6) * 15]
     return [status for status, _ in tries] == [0] * 30 and {node for _, node in tries} == set(NODES)
+
+
+def has_told(farm: Farm, node: str, kind: str) -> bool:
+    return bool(farm.first_event(node, kind, after=0))
 
 
 def stop_nginx(farm: Farm, node: str) -> None:
@@ -103,6 +108,30 @@ def test_a_node_that_cannot_have_a_vip_hands_over(make_farm: MakeFarm) -> None:
     farm.wait_serving(NODES, seconds=PATIENCE_S)
     farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
     assert not farm.status("node2")["problems"]
+
+
+def test_a_node_without_its_default_route_hands_over_but_the_last_one_serves_on(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    gateway = "10.77.0.201"
+    for node in NODES:
+        on(farm, node, "ip", "route", "add", "default", "via", gateway)
+        edit(file_of(farm, node), "[farm]\n", f'[farm]\ngateway = "{gateway}"\n')
+    before = farm.status("node1")["config_hash"]
+    reload(farm, NODES)
+    wait_in_force(farm, NODES, before)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
+    time.sleep(2)  # farmd must have seen the route.
+    on(farm, "node2", "ip", "route", "del", "default")
+    farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=PATIENCE_S)
+    assert "default route" in farm.status("node2")["problems"][0]["text"]
+    for node in ("node1", "node3"):
+        on(farm, node, "ip", "route", "del", "default")
+        farm.wait("it says so", partial(has_told, farm, node, "host.trouble"), seconds=PATIENCE_S)
+    time.sleep(2)
+    assert [curl(farm, "client1", url_of(VIP, PORT_BY_CONNECTION))[0] for _ in range(20)] == [0] * 20
+    for node in NODES:
+        on(farm, node, "ip", "route", "add", "default", "via", gateway)
+    farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
 def test_an_interface_that_is_made_again_is_filtered(make_farm: MakeFarm) -> None:

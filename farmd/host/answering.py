@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Looks whether the kernel can answer clients from the VIPs: routes, IPv6, ARP.
+
+These belong to the administrator, and a host may lack one of them on purpose. So a missing route back, or ARP that is
+off, is a fault only if farmd has seen it otherwise since its start.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+
+from farmd.base import sysctl
+from farmd.base.phrases import listed
+from farmd.config.farmconfig import FarmConfig
+from farmd.host import setup
+from farmd.host.addresses import places
+from farmd.host.linkioctl import carrier_of, uses_arp
+from farmd.host.netlink import refused
+from farmd.host.routes import KernelWay, knows_a_router, way
+from farmd.model.rules import Address
+
+_MEND_S = 0.5
+"""A new IPv6 address gets its local route a moment later."""
+_BELIEVE_S = 5.0
+"""A network manager that sets an interface up anew has put its routes back by then."""
+_FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
+"""Addresses for documentation: only a default route leads there."""
+_OR_RESTART = "; if it shall be so, restart farmd"
+
+
+@dataclass(frozen=True, slots=True)
+class AnswerFault:
+    """Why some clients get no answer from this host."""
+
+    text: str
+    remedy: str
+    is_sure: bool = field(default=False, compare=False)
+    """Another node would serve the clients better. If that is in doubt, this node keeps them."""
+    unrouted: Address | None = None
+    """The VIP whose local route is gone."""
+    arpless: str = ""
+    """The interface whose ARP was switched off."""
+
+
+class AnswerWatch:
+    """Mends what it can, and keeps the rest in `faults`."""
+
+    def __init__(self) -> None:
+        self.faults: tuple[AnswerFault, ...] = ()
+        """Those that have lasted."""
+        self._since_s: dict[AnswerFault, float] = {}
+        self._tried: set[AnswerFault] = set()
+        self._had_arp: set[str] = set()
+        self._had_neighbours: set[Address] = set()
+        self._had_router: set[Address] = set()
+
+    def look(self, config: FarmConfig, now_s: float) -> list[str]:
+        """Look at this network namespace; returns what was mended. Raises KernelError."""
+        try:
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+                found = [*self._of_links(config, ask), *self._of_vips(config)]
+                is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
+        except OSError as error:
+            raise refused("routes", error.errno or 0) from error
+        # Routes may go with a link. Their time to come back begins when it is up again.
+        found = [one for one in found if is_up or one in self.faults]
+        self._since_s = {one: self._since_s.get(one, now_s) for one in found}
+        self.faults = tuple(one for one, since_s in self._since_s.items() if now_s - since_s >= _BELIEVE_S)
+        self._tried &= set(found)
+        changes = []
+        for fault, since_s in self._since_s.items():
+            if fault in self._tried or now_s - since_s < _MEND_S:
+                continue
+            self._tried.add(fault)  # Once only: a VIP that came and went each second would harm its clients.
+            if fault.arpless:
+                changes += setup.switch_arp_on(fault.arpless)
+            if fault.unrouted is not None:
+                changes += setup.renew(config, fault.unrouted)
+        return changes
+
+    def _of_links(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
+        if not config.filters:
+            return  # A balancer outside may bring clients by a tunnel.
+        names = config.interfaces
+        arp = {name: uses_arp(name, ask) for name in names}
+        self._had_arp |= {name for name in names if arp[name]}
+        for name in (name for name in names if name in self._had_arp and arp[name] is False):
+            text = f"ARP is switched off on {name}, so clients get no answer from this node"
+            yield AnswerFault(text, f"Run `ip link set {name} arp on`", arpless=name)
+        has_ipv6_vip = any(vip.version == 6 for vip in config.host_vips)
+        if has_ipv6_vip and names and all(sysctl.read(f"ipv6/conf/{name}/disable_ipv6") for name in names):
+            text = f"IPv6 is switched off on {listed(names)}, so this node cannot answer IPv6 clients"
+            step = f"Run `sysctl net/ipv6/conf/{names[0]}/disable_ipv6=0`, and give it its IPv6 address and routes"
+            yield AnswerFault(text, step, is_sure=True)
+
+    def _of_vips(self, config: FarmConfig) -> Iterator[AnswerFault]:
+        there = places()
+        for vip in (vip for vip in config.host_vips if vip in there):
+            if way(vip) is not KernelWay.LOCAL:
+                text = f"the kernel has no local route for VIP {vip}, so its clients get no answer from this node"
+                yield AnswerFault(text, "See `ip rule` and `ip route show table local`", unrouted=vip)
+                continue
+            beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 1))
+            near, far = way(next(one for one in beside if one not in there), vip), way(_FAR[vip.version], vip)
+            if near is KernelWay.NEIGHBOUR:
+                self._had_neighbours.add(vip)
+            if far in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
+                self._had_router.add(vip)
+            if near is KernelWay.NONE and vip in self._had_neighbours:
+                text = f"this node has lost its route to the network of VIP {vip}, so it cannot answer clients there"
+                step = f"Give the interface its IPv{vip.version} address and routes again{_OR_RESTART}"
+                yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
+            elif far is KernelWay.NONE and vip in self._had_router:
+                yield _without_default_route(config, vip.version)
+
+
+def _without_default_route(config: FarmConfig, version: int) -> AnswerFault:
+    """All clients may be neighbours if farm.toml names no gateway. Narrower routes may lead to all the others."""
+    text = f"this node has lost its IPv{version} default route, so clients behind a router may get no answer from it"
+    has_gateway = config.gateway is not None and config.gateway.version == version
+    step = f"Add it again: `ip route add default via {config.gateway if has_gateway else 'ROUTER'}`{_OR_RESTART}"
+    return AnswerFault(text, step, is_sure=has_gateway and not knows_a_router(version))

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks the kernel which way a packet would take, so policy routing counts. Sends none. Cheap enough for each second."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from enum import Enum, auto
+
+from farmd.host.dumps import REQUEST, attributes, dump
+from farmd.model.rules import Address
+
+_MESSAGE = struct.Struct("=BBB4xB4x")
+"""`struct rtmsg`: family, prefix lengths of destination and source, type."""
+_GET_ROUTE = 26
+_DESTINATION, _SOURCE = 1, 2
+_BY_ROUTER = {5, 9, 18, 30}
+"""RTA_GATEWAY, RTA_MULTIPATH, RTA_VIA, RTA_NH_ID."""
+_UNICAST, _LOCAL = 1, 2
+_FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+
+
+class KernelWay(Enum):
+    """Where the kernel sends a packet."""
+
+    NONE = auto()
+    """No route matches."""
+    LOCAL = auto()
+    NEIGHBOUR = auto()
+    ROUTER = auto()
+    OTHER = auto()
+    """Somebody has chosen to drop the packet, or the kernel does not say."""
+
+
+def way(destination: Address, source: Address | None = None) -> KernelWay:
+    """What `ip route get` says. `source` must be an address of this host."""
+    bits = destination.max_prefixlen
+    question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0)
+    for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
+        if address is not None:
+            question += struct.pack("=HH", 4 + len(address.packed), kind) + address.packed
+    try:
+        (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
+    except OSError as error:
+        return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
+    return _way_of(*answer)
+
+
+def knows_a_router(version: int) -> bool:
+    """Whether any route of this IP version, in any table, leads to a router. Raises OSError."""
+    found = dump(socket.NETLINK_ROUTE, _GET_ROUTE, _MESSAGE.pack(_FAMILIES[version], 0, 0, 0))
+    return any(_way_of(*route) is KernelWay.ROUTER for route in found)
+
+
+def _way_of(data: bytes, start: int, end: int) -> KernelWay:
+    kind = _MESSAGE.unpack_from(data, start)[-1]
+    if kind != _UNICAST:
+        return KernelWay.LOCAL if kind == _LOCAL else KernelWay.OTHER
+    is_far = any(attribute in _BY_ROUTER for attribute, _, _ in attributes(data, start + _MESSAGE.size, end))
+    return KernelWay.ROUTER if is_far else KernelWay.NEIGHBOUR

@@ -1,0 +1,228 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Somebody takes from a host what its kernel needs to answer clients: farmd mends it, hands over, or says it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from farmd.config import farmfile
+from farmd.daemon import hostkeeper
+from farmd.daemon.hostkeeper import HostKeeper
+from farmd.host import interfaces
+from farmd.model.nodes import MemberState
+from farmd.model.view import weights_table
+from tests.unit import farms
+from tests.unit.namespaces import Namespace
+from tests.unit.test_net_setup import FARM
+
+pytestmark = pytest.mark.root
+
+VIPS = ("10.1.0.100", "fd01::100")
+DEFAULT = "route add default via 10.1.0.2"
+
+
+class KeptHost:
+    """A host with its keeper, whose seconds a test counts, and a client at the other end of its eth0."""
+
+    def __init__(self, host: Namespace, client: Namespace, folder: Path) -> None:
+        self.host, self.client, self.now_s = host, client, 0.0
+        self.engine, self.tell = AsyncMock(), MagicMock()
+        self.engine.report.return_value = farms.report(farms.view())
+        self.config = replace(
+            farmfile.parse(FARM, folder / "farm.toml", host_name="node1"), gateway=ip_address("10.1.0.2")
+        )
+
+    def start(self) -> None:
+        facts = self.host.run(interfaces.facts, self.config.interfaces)
+        self.keeper = HostKeeper(self.config, bytes(16), None, facts, self.engine, list, self.tell)
+        self.keeper._reach = None
+        self.keeper._unserved = AsyncMock(silent=(), untold=())
+        assert self.after(2) == (True, "")
+        self.tell.reset_mock()
+
+    def after(self, seconds: int) -> tuple[bool, str]:
+        """Whether the engine was told that the host serves, and the problems in `status`."""
+
+        async def look() -> str:
+            for _ in range(seconds):
+                self.now_s += 1
+                await self.keeper._look()
+            return "; ".join(problem["text"] for problem in (await self.keeper.show()).problems)
+
+        problems = self.host.run(lambda: asyncio.run(look()))
+        return self.engine.ask.call_args.kwargs["serves"], problems
+
+    def answers(self, vip: str) -> bool:
+        """Whether the client gets the kernel's refusal from a port of `vip`."""
+        mac = self.host.run(interfaces.facts, ["eth0"])[0].mac.hex(":")
+        self.client.ip(f"neighbour replace {vip} lladdr {mac} dev eth0")
+
+        def knock() -> bool:
+            try:
+                socket.create_connection((vip, 9), 2.5).close()
+            except OSError as error:
+                return isinstance(error, ConnectionRefusedError)
+            return True
+
+        return self.client.run(knock)
+
+
+@pytest.fixture
+def kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[KeptHost]:
+    with Namespace() as host, Namespace() as client:
+        host.wire("eth0", client, "eth0")
+        for side, number in ((host, 1), (client, 2)):
+            side.ip(f"address add 10.1.0.{number}/24 dev eth0")
+            side.ip(f"address add fd01::{number}/64 dev eth0 nodad")
+        one = KeptHost(host, client, tmp_path)
+        monkeypatch.setattr(hostkeeper, "monotonic", lambda: one.now_s)
+        yield one
+        one.keeper._stop_listening()
+
+
+def bounce(kept: KeptHost) -> None:
+    """Down and up, as by hand. The IPv6 address is put back, and the link is up when this returns."""
+    kept.host.ip("link set eth0 down")
+    kept.host.ip("link set eth0 up")
+    kept.host.ip("address add fd01::1/64 dev eth0 nodad")
+    assert kept.answers(VIPS[0])
+
+
+@pytest.mark.parametrize("table", ["main", "7"])
+def test_a_node_that_loses_its_default_route_hands_over_until_it_is_back(kept: KeptHost, table: str) -> None:
+    kept.host.ip(f"rule add from {VIPS[0]} table {table}")
+    kept.host.ip(f"{DEFAULT} table {table}")
+    kept.start()
+    bounce(kept)
+    assert kept.after(4) == (True, ""), "a network manager may be at work"
+    serves, problems = kept.after(2)
+    assert (serves, "lost its IPv4 default route" in problems) == (False, True)
+    kept.host.ip(f"{DEFAULT} table {table}")
+    assert kept.after(1) == (True, "")
+    assert [call.args[0] for call in kept.tell.mock_calls] == ["host.trouble", "host.mended"]
+
+
+@pytest.mark.parametrize("others", ["are out", "have failed", "have no weight"])
+def test_a_node_that_nobody_can_replace_serves_its_neighbours_while_the_fault_lasts(
+    kept: KeptHost, others: str
+) -> None:
+    kept.host.ip(DEFAULT)
+    kept.start()
+    kept.host.ip("route del default")
+    assert not kept.after(7)[0]
+    me, view, well = kept.config.me.id, farms.view(), kept.engine.report.return_value
+    kept.engine.report.return_value = {
+        "are out": replace(well, view=farms.view(frozenset({me}))),
+        "have failed": replace(well, peers=tuple(replace(peer, state=MemberState.FAILED) for peer in well.peers)),
+        "have no weight": replace(well, view=replace(view, weights=(view.weights[0], weights_table({me: 100})))),
+    }[others]
+    assert kept.after(1)[0]
+    kept.engine.report.return_value = well
+    serves, problems = kept.after(1)
+    assert (serves, "default route" in problems) == (True, True)
+    kept.host.ip(DEFAULT)
+    assert kept.after(1) == (True, "")
+    kept.host.ip("route del default")
+    assert not kept.after(7)[0]
+
+
+def test_a_node_that_never_had_a_default_route_is_well(kept: KeptHost) -> None:
+    kept.start()
+    bounce(kept)
+    assert kept.after(7) == (True, "")
+
+
+@pytest.mark.parametrize("change", ["route add blackhole 203.0.113.0/24", "route del default"])
+def test_routes_that_are_changed_and_still_lead_to_clients_are_no_fault(kept: KeptHost, change: str) -> None:
+    kept.host.ip(DEFAULT)
+    kept.start()
+    if "del" in change:
+        kept.host.ip(f"{DEFAULT} table 7")
+        kept.host.ip(f"rule add from {VIPS[0]} table 7")
+    kept.host.ip(change)
+    assert kept.after(7) == (True, "")
+
+
+@pytest.mark.parametrize("doubt", ["no gateway", "narrower route"])
+def test_a_node_that_may_not_need_its_default_route_says_so_and_serves_on(kept: KeptHost, doubt: str) -> None:
+    kept.host.ip(DEFAULT)
+    if doubt == "no gateway":
+        kept.config = replace(kept.config, gateway=None)
+    else:
+        kept.host.ip("route add 10.0.0.0/8 via 10.1.0.2")
+    kept.start()
+    kept.host.ip("route del default")
+    serves, problems = kept.after(7)
+    assert (serves, "lost its IPv4 default route" in problems) == (True, True)
+
+
+def test_routes_have_their_time_to_come_back_after_a_link_was_down(kept: KeptHost) -> None:
+    kept.host.ip(DEFAULT)
+    kept.start()
+    kept.host.ip("link set eth0 down")
+    assert kept.after(7) == (True, "eth0 is down, or its cable is out"), "the engine sees that itself"
+    bounce(kept)
+    assert kept.after(4) == (True, "")
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("sysctl -w net.ipv6.conf.eth0.disable_ipv6=1", "IPv6 is switched off on eth0"),
+        ("ip address del fd01::1/64 dev eth0", "lost its route to the network of VIP fd01::100"),
+    ],
+)
+def test_a_node_that_cannot_answer_ipv6_clients_hands_over(kept: KeptHost, command: str, text: str) -> None:
+    kept.start()
+    kept.host.shell(command)
+    serves, problems = kept.after(7)
+    assert (serves, text in problems) == (False, True)
+    kept.host.shell("sysctl -w net.ipv6.conf.eth0.disable_ipv6=0")
+    kept.host.ip("address add fd01::1/64 dev eth0 nodad")
+    assert kept.after(1) == (True, "")
+
+
+def test_a_farm_without_an_ipv6_vip_needs_no_ipv6(kept: KeptHost) -> None:
+    kept.config = replace(kept.config, vips=kept.config.vips[:1])
+    kept.start()
+    kept.host.shell("sysctl -w net.ipv6.conf.eth0.disable_ipv6=1")
+    assert kept.after(7) == (True, "")
+
+
+@pytest.mark.parametrize(
+    ("command", "vip"),
+    [*((f"route del local {vip} table local", vip) for vip in VIPS), *(("link set eth0 arp off", vip) for vip in VIPS)],
+)
+def test_a_local_route_and_arp_are_mended(kept: KeptHost, command: str, vip: str) -> None:
+    kept.start()
+    for _ in range(2):
+        kept.host.ip(command)
+        assert kept.after(2) == (True, "")
+        assert kept.answers(vip)
+        assert kept.after(1) == (True, "")
+    assert [call.args[0] for call in kept.tell.mock_calls] == ["host.mended"] * 2
+
+
+def test_arp_that_was_always_off_stays_off(kept: KeptHost) -> None:
+    kept.host.ip("link set eth0 arp off")
+    kept.start()
+    assert kept.after(7) == (True, "")
+    assert "NOARP" in kept.host.ip("link show eth0")
+
+
+def test_a_vip_is_put_on_lo_anew_only_once_if_that_does_not_help(kept: KeptHost) -> None:
+    kept.start()
+    kept.host.ip("rule add pref 9 table local")
+    kept.host.ip("rule del pref 0")
+    kept.host.ip(f"rule add pref 1 to {VIPS[0]} prohibit")
+    serves, problems = kept.after(7)
+    assert (serves, "no local route for VIP 10.1.0.100" in problems) == (True, True)
+    assert [call.args[0] for call in kept.tell.mock_calls] == ["host.mended", "host.trouble"]
