@@ -9,6 +9,7 @@ import pytest
 
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.commands import EventType, Phase, Send, WriteLease
+from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.messages import (
     Ask,
     Fetch,
@@ -22,6 +23,7 @@ from farmd.cluster.protocol.messages import (
 )
 from farmd.cluster.protocol.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.settings import Settings
+from farmd.config.farmconfig import Profile
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
 from farmd.model.view import NO_BALLOT, Departures, successor
 from tests.unit.playbook import (
@@ -42,6 +44,19 @@ from tests.unit.playbook import (
 )
 
 B1, B2, B3 = ballot(1), ballot(2), ballot(3)
+
+
+def test_a_node_that_leaves_while_its_only_peer_is_silent_does_not_spin() -> None:
+    two = frozenset({N0, N1})
+    node = Node(
+        Settings(N0, Role.NODE, two, two, frozenset(), WEIGHTS, TIMING, Profile.AVAILABLE, groups=("g",)), BOOTS[N0], 0
+    )
+    node.gateway(0, True)
+    node.tick(now_ns := (RESTART_MS - 100) * MS)
+    node.request(now_ns, Leave())
+    for _ in range(20):
+        assert node.next_wakeup_ns() > now_ns
+        node.tick(now_ns := node.next_wakeup_ns())
 
 
 class TestHeartbeat:

@@ -59,7 +59,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
 
 def next_ns(state: State) -> int:
     """When `step` may have something to do, if nothing is heard."""
-    return lost_ns(state) if state.gateway or state.vote_until_ns else FAR_NS
+    return lost_ns(state) if (state.gateway or state.vote_until_ns) and not state.leaving else FAR_NS
 
 
 def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int) -> None:
