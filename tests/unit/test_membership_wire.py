@@ -85,14 +85,34 @@ def test_a_long_message_needs_no_ip_fragments_and_passes_the_filter_of_a_flood()
     assert len(pieces) > 2
     assert max(map(len, pieces)) + 48 <= 1280
     assert dropped(b.open(incomplete[0], 0)) is DropReason.PIECE
-    for piece in (*reversed(pieces[1:]), pieces[1], *incomplete[1:]):
+    for piece in reversed(pieces[1:]):
         assert dropped(b.open(piece, 0)) is DropReason.PIECE
         assert HEADER.unpack_from(pieces[0])[-1] in b.expected()
+    assert {dropped(b.open(piece, 0)) for piece in (pieces[1], *incomplete[1:])} == {DropReason.DUPLICATE}
     renumbered = pieces[1][: HEADER.size] + b"\0\1" + pieces[1][HEADER.size + 2 :]
     assert dropped(b.open(renumbered, 0)) is DropReason.FORGED
+    assert dropped(b.open(pieces[0], 0, frozenset({C}))) is DropReason.DUPLICATE, "a copy from another address"
     assert opened(b, pieces[0]) == long_message(2)
     assert {dropped(b.open(piece, 0)) for piece in (*pieces, *incomplete)} == {DropReason.DUPLICATE}
     assert DropReason.PIECE not in b.counters
+
+
+def test_replayed_incarnations_keep_no_long_message_out() -> None:
+    a, b = channel(A, 11), channel(B, 22)
+    for boot in range(100, 700):
+        b.open(channel(C, boot).seal(Fetch())[0], 0)
+    meet(b, a)
+    assert isinstance([b.open(piece, 0) for piece in a.seal(long_message(1))][-1], Opened)
+
+
+def test_a_reload_with_the_same_keys_leaves_the_filter_of_a_flood_as_it_is() -> None:
+    a, b = channel(A, 11), channel(B, 22)
+    meet(b, a)
+    before = b.expected()
+    b.rekey(RING)
+    assert b.expected() == before != set()
+    b.rekey(replace(RING, keys={1: RING.keys[2]}))
+    assert dropped(b.open(a.seal(Fetch())[0], 0)) is DropReason.FORGED
 
 
 def test_one_datagram_serves_several_peers() -> None:

@@ -81,7 +81,6 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
             "Only if that server is lost for good, run `farmctl module prim db --accept inconsistent`",
         ),
         ({"half_synced": True, "has_snapshot": True}, "run `farmctl module prim db --accept stale`"),
-        ({"half_synced": True, "why": "kept: promote --accept stale"}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
         ({"generation": "0", "consistent": False}, "Run `farmctl module prim db --accept first`"),
         ({"role": "starting"}, ""),

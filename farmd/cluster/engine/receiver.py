@@ -122,7 +122,7 @@ class Receiver:
                 self._heard(now_ns, self._transport.network(own))
             if isinstance(opened, Opened):
                 self._deliver(now_ns, opened)
-            else:
+            elif opened.reason is not DropReason.PIECE:
                 worthless += 1
                 self._refuse(own, source, datagram, opened)
         now_ns = boot_ns()

@@ -26,7 +26,7 @@ from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.view import ConfigId, View
 
 DEPUTY_S = 3.0
-"""Clients of a moved bucket give a silent connection up after 6.8 s."""
+"""Seconds without a farmd after which the engine starts its deputy."""
 HANG_S = 15.0
 """A daemon that is connected asks something each second. After so long a silence it hangs, perhaps with its disk; then
 the applications that it looks after may hang, too."""

@@ -143,6 +143,11 @@ class _Cipher:
         self._pieces: dict[int, bytes] = {}
         self._pieces_seq = 0
 
+    def has_had(self, seq: int, datagram: bytes) -> bool:
+        """Whether this piece of the message `seq` has come before, or a piece of a later message has."""
+        number, _ = _PIECE.unpack_from(datagram, HEADER.size)
+        return seq < self._pieces_seq or (seq == self._pieces_seq and number in self._pieces)
+
     def join(self, seq: int, number: int, count: int, piece: bytes) -> bytes:
         """Keep a piece of the message `seq`. Returns the message if it is complete now, else b"".
 
@@ -238,9 +243,11 @@ class Channel:
 
     def rekey(self, ring: KeyRing) -> None:
         """Go on with other keys. Sessions and sequence numbers stay, since every key makes nonces new."""
+        # Keep the ciphers of unchanged keys: in a flood, only senders that `expected` knows are heard.
+        same = {number for number, key in ring.keys.items() if self._ring.keys.get(number) == key}
+        self._ciphers = {name: cipher for name, cipher in self._ciphers.items() if name[0] in same}
         self._ring = ring
         self._sealer = self._derive(ring.active, self._me, self._boot)
-        self._ciphers.clear()
 
     def seal(self, message: ClusterMessage) -> list[bytes]:
         """`message` as datagrams, which may go to any number of peers over any number of networks."""
@@ -290,10 +297,13 @@ class Channel:
         known = self._ciphers.get((key_id, sender, boot))
         if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
+        is_astray = sender == self._me or (at_source is not None and sender not in at_source)
+        if frame == Frame.PIECE and (is_astray or (known and known.has_had(seq, datagram))):
+            return Dropped(DropReason.DUPLICATE)
         body = self._decrypt(key_id, sender, boot, seq, datagram)
         if body is None:
             return Dropped(DropReason.FORGED)
-        if sender == self._me or (at_source is not None and sender not in at_source):
+        if is_astray:
             return Dropped(DropReason.MISNUMBERED)
         if frame == Frame.PIECE and not body:
             return Dropped(DropReason.PIECE)
@@ -380,7 +390,8 @@ class Channel:
         except InvalidTag:
             return None
         # Only what decrypted is kept, so that forged boot ids cannot fill the cache.
-        if known is None and len(self._ciphers) < _MOST_CIPHERS:
+        is_believed = sender in self._sessions and self._sessions[sender].boot == boot
+        if is_believed or len(self._ciphers) < _MOST_CIPHERS:
             self._ciphers[key] = cipher
         if is_piece and not (body := cipher.join(seq, number, count, body)):
             return b""  # `cipher.seq` stays, so that `expected` still names the other pieces.
