@@ -42,7 +42,6 @@ def campaign(seeds: range, jobs: int, seconds: float) -> dict[str, object]:
         "simulated_hours": round(sum(outcome.simulated_s for outcome in outcomes) / 3600, 2),
         "commits": sum(outcome.commits for outcome in outcomes),
         "promotions": sum(outcome.promotions for outcome in outcomes),
-        "old_view_answers_s": {one.seed: round(one.old_answers_s, 2) for one in outcomes if one.old_answers_s},
         "storm_end_to_commit_s": spread([each for outcome in outcomes for each in outcome.healed_s] or [0.0]),
     }
 

@@ -268,6 +268,8 @@ class LocalFarm:
             self._census.wake()
             self._modules.farm_changed()
             self._orders.wake()
+        elif event["type"] == EventType.SHARE_DOUBTED:
+            self._modules.shares.wake()
         elif event["type"] == EventType.LEASE_LOST:
             self._census.lease_lost(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_REGAINED:

@@ -96,7 +96,7 @@ class ModuleHost(Part):
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes, self._filter = config, engine, nodes, filter_
         self._me = config.me.name
-        self._shares = ModuleShares(
+        self.shares = ModuleShares(
             config, engine, self._tell, lambda name, can: self._keepers[name].note_others(can=can)
         )
         self._folder = folder = config.state_dir / "modules"
@@ -108,7 +108,7 @@ class ModuleHost(Part):
                 DaemonCalls(
                     tell=self._teller(module.name),
                     note=self._noter(module.name),
-                    serve=partial(self._shares.want, module),
+                    serve=partial(self.shares.want, module),
                     module_state=self.state_of,
                     reached=config.reached,
                     socket=config.api_socket,
@@ -150,8 +150,9 @@ class ModuleHost(Part):
                     keeper, self._mirrors.folder(name), self._daemon.launcher, self._teller(name)
                 )
                 tell = self._teller(name)
-                self._shares.is_replaced[name] = partial(self._mirrors.is_replaced, name)
-                yield name, MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
+                pair = MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
+                self.shares.is_replaced[name] = pair.fitness.is_replaced
+                yield name, pair
 
     def farm_changed(self) -> None:
         """Another view has started, or this node's lease has come or gone."""
@@ -184,7 +185,7 @@ class ModuleHost(Part):
                 will.unlink(missing_ok=True)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._shares.run(), name="module shares")
+                tasks.create_task(self.shares.run(), name="module shares")
                 tasks.create_task(self._detours.run(), name="detours")
                 tasks.create_task(self._trim(), name="module logs")
                 if self._filter is not None:

@@ -29,6 +29,8 @@ from farmd.modules.takeover import CopyRole
 
 _LOOK_S = 3.0
 _ASK_S = 3.0
+_FOLLOWS_S = 1.0
+"""The same wait as `_ASK_S`, but shorter, because clients wait meanwhile."""
 _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
@@ -71,6 +73,20 @@ class PairFitness:
             if state.load in ("not-found", "masked"):
                 return f"{unit} {state.trouble}"
         return ""
+
+    async def is_replaced(self) -> bool:
+        """Whether the other server has taken over, as the register says. Raises FarmError if nobody knows.
+
+        While the register is away the other server may know: it has not taken over if its copy follows this one.
+        """
+        name = self._config.name
+        try:
+            return await self._mirrors.is_replaced(name)
+        except FarmError:
+            said = await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{name}", within_s=_FOLLOWS_S)
+            if said.data.get("role") not in (CopyRole.SECONDARY, CopyRole.TARGET):
+                raise
+            return False
 
     async def refuse_unfit_peer(self) -> None:
         """Raises Refused if the other server says that a service is `missing`. Its silence stops nobody."""

@@ -73,7 +73,7 @@ class ModuleShares:
         self._config, self._note_others = config, note_others
         self._engine = engine
         self.is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
-        """By module of mode `mirror`: asks its register whether the other node has taken over. Raises FarmError."""
+        """By module of mode `mirror`: whether the other node has taken over. Raises FarmError if nobody knows."""
         self._tell = tell
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
@@ -98,6 +98,10 @@ class ModuleShares:
         elif serves and module.name in self._begun:  # It has no clients, but the story of its failure needs an end.
             self._tell(module.name, "module.share", "is well", cause=reason, serves=True)
         self._begun.add(module.name)
+
+    def wake(self) -> None:
+        """The engine waits for a word about a mirror's clients."""
+        self._news.set()
 
     async def run(self) -> None:
         """Tell the engine what is wanted. Check again each second, because a new engine may have started."""
@@ -149,7 +153,7 @@ class ModuleShares:
         with suppress(FarmError):
             report = await self._engine.report()
             if is_replaced is None:  # The register is away. Go by the view, so that a database can still restart.
-                is_replaced = others_serve(self._config, report, group)
+                is_replaced = others_serve(self._config, report, group) or _is_doubted(self._config, report, group)
             if not is_replaced and self._wishes[name].serves and self._engine.goes_by_our_config(report):
                 await own_group(self._engine, self._config, report, group, True)
                 if not self._wishes[name].serves:  # The module failed meanwhile: give the clients back at once.
@@ -214,13 +218,21 @@ def owner_weights(config: FarmConfig, report: EngineReport, group: int, *, serve
     """The weights to ask for, by member, in a group that one node serves alone.
 
     If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
-    lease it asks for nothing: its view may be old, and another node may have taken over.
+    lease it asks for nothing: its view may be old, and another node may have taken over. If the engine doubts the
+    view, this node asks for the weight that it has: that is how it vouches (`farmd.cluster.protocol.vouching`).
     """
     view, me = report.view, config.me.id
     if view is None or me not in view.members or report.deadline_ns <= report.at_ns:
         return {}
     wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: _WHOLE if serves else 0}
-    return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight}
+    again = {me: _WHOLE} if serves and _is_doubted(config, report, group) else {}
+    return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight} | again
+
+
+def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
+    """The started view gives this node the clients of a mirror, and the engine does not let them in."""
+    is_ours = report.view is not None and report.started and bool(report.view.share(group, config.me.id))
+    return is_ours and group in config.copies and not report.planes[group].own
 
 
 def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:

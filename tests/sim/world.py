@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from farmd.cluster.protocol.commands import (
     Command,
     Event,
+    EventType,
     Halt,
     Happened,
     Remember,
@@ -27,7 +28,8 @@ from farmd.cluster.protocol.commands import (
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.handover import Handover
 from farmd.cluster.protocol.messages import ClusterMessage
-from farmd.cluster.protocol.requests import Request
+from farmd.cluster.protocol.requests import Request, SetWeight
+from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.settings import Settings
 from farmd.config.farmconfig import Profile, Timing
 from farmd.model.buckets import BUCKETS
@@ -420,7 +422,7 @@ class World:
                 at_ns = self.now_ns + self.random.randrange(*self.disk_ns) * late
                 self.at(at_ns, self.written, host, host.node, command.roll)
             elif isinstance(command, Happened):
-                self.events.append((self.now_ns, host.id, command.event))
+                self._note(host.id, command.event)
             elif isinstance(command, Halt):
                 self.crash(host.id)
                 host.halted = True
@@ -430,6 +432,19 @@ class World:
                 host.node.check_invariants()
             if host.stalled_until_ns <= self.now_ns:
                 self._schedule(host)
+
+    def _note(self, name: NodeId, event: Event) -> None:
+        self.events.append((self.now_ns, name, event))
+        if event.type is EventType.SHARE_DOUBTED:
+            self.at(self.now_ns, self.doubted, name, event.data["group"])
+
+    def doubted(self, name: NodeId, group: int) -> None:
+        """No register is here, so farmd vouches at once. It asks for no weight: that would undo people's orders."""
+        if (node := self.hosts[name].node) is not None and self._running(name) is None:
+            self.at(self.now_ns + 10 * MS, self.doubted, name, group)
+        elif node is not None:
+            vouch(node._state, self._local(name), SetWeight(name, 1, group))
+            self._execute(self.hosts[name], node._done())
 
     def _broken_off(self, host: Host, commands: list[Command] | list[object]) -> int | None:
         """At which command a host that is to be interrupted stalls."""

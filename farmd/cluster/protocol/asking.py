@@ -29,6 +29,7 @@ from farmd.cluster.protocol.requests import (
     SetWeight,
     carried_out,
 )
+from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.settings import FAR_NS
 from farmd.cluster.protocol.state import State
 from farmd.model.nodes import NodeId
@@ -253,6 +254,7 @@ class Asker:
 
     def want(self, state: State, now_ns: int, request: Request, *, is_lasting: bool) -> None:
         """Begin to ask for `request`, and drop the earlier requests that it replaces."""
+        vouch(state, now_ns, request)
         self._wanted = {key: one for key, one in self._wanted.items() if not _takes_back(request, one.ask.request)}
         self._number += 1
         key = RequestId(state.me, state.boot, self._number)

@@ -108,6 +108,8 @@ class EventType(StrEnum):
     SHARE_GIVEN = "share.given"
     """A node cannot serve a group, so other nodes take its new clients."""
     SHARE_TAKEN = "share.taken"
+    SHARE_DOUBTED = "share.doubted"
+    """This node keeps the group of a database closed until its farmd vouches for it."""
     LEASE_LOST = "lease.lost"
     LEASE_REGAINED = "lease.regained"
     ALONE_STARTED = "alone.started"

@@ -117,6 +117,7 @@ def _take_filter(state: State, handover: Handover) -> None:
         state.out.append(WriteTables(state.tables.config_id))
     if state.view.config_id == state.settings.config_id:
         state.shares = state.view.shares(state.me, state.plane_of)
+    state.vouched = frozenset(name for name, its in zip(state.settings.groups, state.planes, strict=False) if its.own)
     state.add_peers(state.view.roll.voters)
     state.keep_time()
     state.lease.deadline_ns, state.lease.proven = state.written_deadline_ns, state.opened

@@ -27,6 +27,8 @@ class Peer:
     last: Heartbeat | None = None
     """Its newest heartbeat."""
     heard_ns: int = NEVER_NS
+    met_ns: int = NEVER_NS
+    """When this incarnation was heard first."""
     mutual_ns: int = NEVER_NS
     """Its newest heartbeat that said it hears this incarnation of ours: contact both ways."""
     steady_ns: int = NEVER_NS
@@ -84,7 +86,7 @@ class Peer:
             return False
         if self.last is None or heartbeat.boot != self.last.boot:
             self.steady_ns = self.mutual_ns = NEVER_NS
-            self.supported_ballot = NO_BALLOT
+            self.supported_ballot, self.met_ns = NO_BALLOT, now_ns
         elif heartbeat.seq <= self.last.seq:
             return False
         self.last = heartbeat

@@ -15,8 +15,10 @@ from farmd.cluster.protocol.messages import Heartbeat, Promise, Propose, Start
 from farmd.cluster.protocol.news import tell_failover, tell_view
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
+from farmd.cluster.protocol.requests import Request
 from farmd.cluster.protocol.settings import NEVER_NS, Settings
 from farmd.cluster.protocol.state import State
+from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.placement import added, displaced
@@ -71,6 +73,7 @@ def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> Non
 def renew(state: State, now_ns: int) -> None:
     """Pass the deadline on to the kernel, and open what the view gives us if that is still to be done."""
     if state.lease.deadline_ns > state.written_deadline_ns:
+        note_renewal(state)
         state.written_deadline_ns = state.lease.deadline_ns
         state.out.append(WriteLease(state.written_deadline_ns))
     open_share(state, now_ns)
@@ -287,7 +290,7 @@ def open_share(state: State, now_ns: int) -> None:
     state.opened = True
     if not state.alone:
         state.prove()
-    shares = zip(state.planes, state.shares, state.contested, strict=True)
+    shares = zip(state.planes, shares_to_open(state), state.contested, strict=True)
     opened = tuple(acquire(*each, bereft=state.misses_somebody) for each in shares)
     before = tuple(planes.own for planes in state.planes)
     write(state, now_ns, opened)
@@ -298,13 +301,22 @@ def open_share(state: State, now_ns: int) -> None:
         state.tell(EventType.LEASE_REGAINED, "lease regained: this node serves its share again", epoch=state.view.epoch)
 
 
+def vouch(state: State, now_ns: int, request: Request) -> None:
+    """If `request` vouches for a database, open its group, which may have waited for that."""
+    if note_vouching(state, now_ns, request) and state.opened:
+        state.opened = False
+        open_share(state, now_ns)
+
+
 def expire(state: State, now_ns: int) -> None:
     """Close everything once the deadline has passed. Held buckets are held again if the lease comes back in this view,
     because until then the new owners leave those connections alone. In another view they may have reset them.
+    Connections to a database are given up, because this view may be one that the voters have replaced and forgotten.
     """
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
         served = any(planes.claims for planes in state.planes)
-        write(state, now_ns, tuple(Planes(held=planes.held) for planes in state.planes))
+        fenced, each = state.settings.fenced, enumerate(state.planes)
+        write(state, now_ns, tuple(CLOSED if group in fenced else Planes(held=planes.held) for group, planes in each))
         close_lease(state)
         if served:
             state.lost = True

@@ -111,6 +111,10 @@ class State:
     # Serving.
     planes: tuple[Planes, ...] = field(init=False)
     written_deadline_ns: int = 0
+    renewed_ns: int = NEVER_NS
+    """From when the last lease counts."""
+    vouched: frozenset[str] = frozenset()
+    """Groups of databases that may be opened, by name (`vouching`)."""
     opened: bool = False
     """Our share of the adopted view is open."""
     lost: bool = False

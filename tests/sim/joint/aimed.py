@@ -80,6 +80,46 @@ def farmd_wakes_as_secondary(history: JointHistory) -> None:
     history.wait(9)
 
 
+def _is_replaced_unawares(history: JointHistory) -> Server:
+    """The primary is cut off and replaced while its agent hangs. Returns the old primary."""
+    lost = history.primary
+    _agent_hangs(lost, 8)
+    history.cut(lost.host.id)
+    history.commits(lost.other)
+    return lost
+
+
+def view_is_forgotten(history: JointHistory) -> None:
+    """The new primary's engine starts anew, and meets only the old primary, which still has the old view."""
+    lost, world = _is_replaced_unawares(history), history.world
+    world.network.cut.clear()
+    history.cut(world.servers[2].host.id)
+    world.fail(lost.other.host)
+    history.wait(5)
+    history.settle()
+
+
+def blink_without_farmd(history: JointHistory) -> None:
+    """All leases end for a moment while the primary's farmd hangs. Its database serves again without farmd."""
+    primary, world = history.primary, history.world
+    assert primary.farmd is not None
+    primary.farmd.freeze(8 * SECOND)
+    for server in world.servers:
+        history.cut(server.host.id)
+    history.until(lambda: not primary.answers, "the lease does not end", 1)
+    world.network.cut.clear()
+    history.until(lambda: primary.answers, "nobody commits", 2)
+
+
+def engine_restarts_without_register(history: JointHistory) -> None:
+    """The store is away, so the secondary has to say that it has not taken over."""
+    primary = history.primary
+    history.cut(STORE)
+    history.world.fail(primary.other.host)
+    history.until(lambda: not primary.answers, "the lease does not end", 1)
+    history.commits(primary, within_s=10)
+
+
 def agent_is_late(history: JointHistory) -> None:
     """That is no reason to end the application."""
     primary = history.primary

@@ -44,12 +44,12 @@ class SimDaemon:
         config, module = server.config, server.config.modules[0]
         engine, nodes = cast(Any, _Engine(server)), cast(Any, _Nodes(server))
         tell = partial(server.tell, "farmd")
-        self._mirrors = mirrors = _Mirrors(server)
-        self._shares = shares = ModuleShares(config, engine, lambda *_, **__: None, lambda *_: None)
-        shares.is_replaced[NAME] = partial(mirrors.is_replaced, NAME)
+        self.mirrors = mirrors = _Mirrors(server)
+        self.shares = shares = ModuleShares(config, engine, lambda *_, **__: None, lambda *_: None)
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
         self.keeper = ModuleKeeper(module, _FOLDER, calls)
         self.module = MirrorModule(config, self.keeper, server.mirror, engine, mirrors, nodes, tell, None)
+        shares.is_replaced[NAME] = self.module.fitness.is_replaced
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
         self.votes = VoteKeeper(config, engine, lockout, lambda: self.module.is_for_peer)
         for work in (self._begin, shares.run, mirrors.run, *([self.votes.run] if config.third_vote else [])):
@@ -98,7 +98,6 @@ class _Engine:
     async def _answer(self, what: str, arguments: dict[str, Any]) -> Message:
         (node, now_ns), host, world = await self._node(), self._server.host, self._world
         if what == "request":
-            self._server.asked_ns = world.now_ns if arguments["weight"] else self._server.asked_ns
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
             count, is_ordered = arguments["there"], arguments["ordered"]
@@ -118,6 +117,8 @@ class _Nodes:
         async def answer() -> SimpleNamespace:
             if (daemon := other.daemon) is None:
                 raise DaemonUnreachable("farmd", "it starts", "Wait")
+            if path.startswith("/v1/mirrors/"):
+                return SimpleNamespace(data=await daemon.mirrors.status(NAME))
             if method == "POST":
                 await daemon.module.swap()
             return SimpleNamespace(data={"missing": "", "first_on": daemon.module.first_on})

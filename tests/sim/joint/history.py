@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """One history of the joint simulator: a database is added, suffers, and must come back without a word of anybody.
 
-It fails with `Violation` when two servers answer clients or acknowledge alone, when one takes the clients back
-and answers with old data, or when a copy is promoted that lacks a commit. It fails with `Stuck` when the faults are
-over and nobody commits.
+It fails with `Violation` when two servers answer clients or acknowledge alone, when one answers with old data, or
+when a copy is promoted that lacks a commit. It fails with `Stuck` when the faults are over and nobody commits.
 """
 
 from __future__ import annotations
@@ -236,7 +235,6 @@ class JointOutcome:
     commits: int = 0
     promotions: int = 0
     healed_s: tuple[float, ...] = ()
-    old_answers_s: float = 0.0
 
 
 def play(seed: int, story: Callable[[JointHistory], None] = storms, third: Third | None = None) -> JointOutcome:
@@ -247,5 +245,4 @@ def play(seed: int, story: Callable[[JointHistory], None] = storms, third: Third
         return JointOutcome(seed, f"{type(problem).__name__}: {problem}")
     world = history.world
     promotions = world.steps.world.counts["promotions"]
-    healed_s, old_s = tuple(history.healed_s[1:]), world.old_answers_ns / SECOND
-    return JointOutcome(seed, "", world.now_ns / SECOND, world.commits, promotions, healed_s, old_s)
+    return JointOutcome(seed, "", world.now_ns / SECOND, world.commits, promotions, tuple(history.healed_s[1:]))

@@ -4,17 +4,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 from typing import Any
 
+from farmd.base.errors import FarmError
+from farmd.cluster.protocol import serving
 from farmd.cluster.protocol.leases import Lease
 from farmd.cluster.protocol.settings import NEVER_NS, Settings
+from farmd.cluster.protocol.state import State
 from farmd.cluster.protocol.thirdvote import ThirdVote, VoteRecord
 from farmd.daemon import copyseen
 from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.pairfitness import PairFitness
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.oldapplication import OldApplication
@@ -29,6 +33,7 @@ from farmd.registers import majority
 from farmd.registers.majority import Answers
 from farmd.registers.voter import Voter, VoterAnswer, VoterAsk
 from tests.sim.joint import aimed
+from tests.sim.joint.daemon import NAME
 from tests.sim.joint.history import JointHistory, play
 from tests.sim.joint.server import Third
 from tests.sim.mirror import mutants as of_mirror
@@ -40,6 +45,8 @@ class JointMutant(StrEnum):
 
     LONG_LEASE = "membership: a lease lasts longer than the promises for it"
     NO_FENCE = "membership: an engine keeps the connections of a database that has moved"
+    OLD_VIEW = "membership: a database's group opens again after a gap in the lease, though a voter has restarted"
+    ANY_GAP = "membership: after each gap in the lease a database's group waits for farmd"
     HASTY_VOTE = "third vote: taken while the other server's grant lasts"
     VOTE_KEPT = "third vote: a server without the data keeps it"
     ANY_CLAIM = "register: every claim is granted"
@@ -47,6 +54,8 @@ class JointMutant(StrEnum):
     VALUE_IN_MEMORY = "register: a voter answers before its disk has the value"
     ALONE_UNASKED = "mirror: a primary goes on alone before the register allows it"
     NOT_ASKED = "farmd: a primary asks for the clients without reading the register"
+    VOUCHES_BLINDLY = "farmd: it goes by a view that the engine doubts if the register is away"
+    ONLY_REGISTER = "farmd: it does not ask the other server if the register is away"
     ONLY_NEWER = "agent: a copy that follows the new primary does not count as replaced"
     HANDED_BACK = "agent: the primary does not hear that the old application may still run"
     LATE_IS_DEAD = "farmd: an agent that answers late is taken for ended"
@@ -65,6 +74,10 @@ _advance, _fail, _look = ModuleMachine._advance, ModuleMachine.fail, TakeoverMac
 
 def _extend_longer(self: Lease, now_ns: int, voter: NodeId, sent_ns: int | None) -> bool:
     return _extend(self, now_ns, voter, sent_ns and sent_ns + 4 * self._length_ns)
+
+
+def _doubts_always(state: State) -> None:
+    state.vouched = state.vouched if state.written_deadline_ns else frozenset()
 
 
 def _seen_long_ago(self: ThirdVote, now_ns: int, record: VoteRecord) -> None:
@@ -86,6 +99,12 @@ def _writes_nothing(self: Voter, ask: VoterAsk) -> VoterAnswer:
 
 
 async def _never(*_: object) -> bool:
+    return False
+
+
+async def _hopes(self: PairFitness) -> bool:
+    with suppress(FarmError):
+        return await self._mirrors.is_replaced(NAME)
     return False
 
 
@@ -130,6 +149,10 @@ _M, _TWO_KERNELS, _STUCK = JointMutant, "buckets at", "nobody commits"
 HUNTS: dict[JointMutant, Hunt] = {
     _M.LONG_LEASE: Hunt(_with((Lease, "_extend", _extend_longer)), aimed.cut_off, Third.WITNESS, _TWO_KERNELS),
     _M.NO_FENCE: Hunt(_with((Settings, "fenced", frozenset())), aimed.daemons_hang, Third.WITNESS, _TWO_KERNELS),
+    _M.OLD_VIEW: Hunt(
+        _with((serving, "note_renewal", lambda _: None)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
+    ),
+    _M.ANY_GAP: Hunt(_with((serving, "note_renewal", _doubts_always)), aimed.blink_without_farmd, Third.NODE, _STUCK),
     _M.HASTY_VOTE: Hunt(_with((ThirdVote, "_learn", _seen_long_ago)), aimed.link_cut, Third.STORE, _TWO_KERNELS),
     _M.VOTE_KEPT: Hunt(
         _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_copy_gets_the_vote, Third.STORE, _STUCK
@@ -153,6 +176,15 @@ HUNTS: dict[JointMutant, Hunt] = {
         "both nodes acknowledge alone",
     ),
     _M.NOT_ASKED: Hunt(_with((Mirrors, "is_replaced", _never)), aimed.daemons_hang, Third.WITNESS, "with old data"),
+    _M.VOUCHES_BLINDLY: Hunt(
+        _with((PairFitness, "is_replaced", _hopes)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
+    ),
+    _M.ONLY_REGISTER: Hunt(
+        _with((PairFitness, "is_replaced", lambda self: self._mirrors.is_replaced(NAME))),
+        aimed.engine_restarts_without_register,
+        Third.STORE,
+        _STUCK,
+    ),
     _M.ONLY_NEWER: Hunt(
         _with((AgentCalls, "_is_replaced", _only_as_primary)),
         aimed.farmd_wakes_as_secondary,

@@ -153,8 +153,6 @@ class Server:
         self.has_slow_disk = False
         """Its agent takes long to say how the copy is."""
         self.boots = self.mounted_ns = self.commit_ns = 0
-        self.asked_ns = 0
-        """When its farmd last asked for the clients."""
         # On its disk:
         self.memory = ModuleMemory(group="sim")
         self.wants_mirror = False
@@ -328,9 +326,7 @@ class JointWorld(World):
         super().__init__(seed, farm)
         self.log: list[str] = []
         """What people would read in the events of all servers."""
-        self.commits = self._engine_started_ns = 0
-        self.old_answers_ns = 0
-        """For how long a server has answered with old data because voters had forgotten a view."""
+        self.commits = 0
         self.servers = [Server(self, host) for host in self.hosts.values()]
         self.pair = self.servers[:2]
         self.mirrors = [cast(MirrorConfig, mirror_of(one.config, one.config.modules[0], Path())) for one in self.pair]
@@ -348,7 +344,7 @@ class JointWorld(World):
         """Only farmd starts an engine."""
         server = self.servers[name]
         if server.farmd is not None and server.host.node is None:
-            server.wants_vote, self._engine_started_ns = False, self.now_ns
+            server.wants_vote = False
             super().boot(name, handover)
 
     def end(self) -> None:
@@ -381,24 +377,20 @@ class JointWorld(World):
                 if command.event.type == "view.started":
                     server.order(lambda daemon: daemon.module.wake())
 
+    def doubted(self, name: NodeId, group: int) -> None:
+        self.servers[name].order(lambda daemon: daemon.shares.wake())
+
     def _pulse(self) -> None:
         self.steps.go_on(self.now_ns)
         self.judge()
-        pause_ns = self.random.randrange(2 * MS, 14 * MS)
-        self.old_answers_ns += pause_ns * any(server.has_old_answers for server in self.pair)
-        self.at(self.now_ns + pause_ns, self._pulse)
-
-    def _may_have_old_view(self, server: Server) -> bool:
-        """Views are on no disk, so an engine that starts anew may help an old view to a lease. farmd promises nothing
-        about reads then. But it must not ask for the clients once the other server has committed."""
-        return server.asked_ns < min(server.other.commit_ns, self._engine_started_ns)
+        self.at(self.now_ns + self.random.randrange(2 * MS, 14 * MS), self._pulse)
 
     def judge(self) -> None:
         """What clients must never see. `World` and the mirror's ledger judge the kernels and the copies."""
         if all(server.answers for server in self.pair):
             raise Violation("both servers answer clients")
         for server in self.pair:
-            if server.has_old_answers and not self._may_have_old_view(server):
+            if server.has_old_answers:
                 raise Violation(f"node{server.host.id} answers clients with old data")
             if server.service.runs and server.copy.serves and not server.service.has_files:
                 raise Violation("an application goes on after its files were taken away and came back")

@@ -27,6 +27,12 @@ def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> Non
     assert differences(PAIR_TRANSITIONS, states) == []
 
 
+@pytest.mark.parametrize("seed", [25, 187, 480, 602])
+def test_a_view_that_voters_have_forgotten_lets_no_old_database_answer(seed: int) -> None:
+    """The long form found that defect in these storms."""
+    assert play(seed).problem == ""
+
+
 @pytest.mark.parametrize(("story", "third"), AIMED)
 def test_the_shipped_code_stands_what_a_mutant_does_not(story: Callable[[JointHistory], None], third: Third) -> None:
     with formed(0, third) as history:

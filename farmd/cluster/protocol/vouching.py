@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node opens the group of a database only while its farmd *vouches* that no other node has taken the database over.
+
+Views are on no disk. Without this rule: 1. A primary is cut off, and the other node takes over. 2. A voter restarts,
+and forgets the view that says so. 3. It meets the old primary, whose old view gets a lease again. 4. The old database
+answers with old data.
+
+farmd vouches by asking for this node's weight in the group, and reads the mirror's register before that.
+"""
+
+from __future__ import annotations
+
+from farmd.cluster.protocol.commands import EventType
+from farmd.cluster.protocol.requests import Request, SetWeight
+from farmd.cluster.protocol.state import State
+
+
+def note_vouching(state: State, now_ns: int, request: Request) -> bool:
+    """Whether `request` vouches for a group anew. Without a lease it cannot: another node may be taking over now."""
+    if not isinstance(request, SetWeight) or request.node != state.me or not request.weight:
+        return False
+    if request.group is None or request.group not in state.settings.fenced or state.lease.deadline_ns <= now_ns:
+        return False
+    before = state.vouched
+    state.vouched |= {state.settings.groups[request.group]}
+    return state.vouched != before
+
+
+def note_renewal(state: State) -> None:
+    """The lease is renewed. After a gap farmd has to vouch again, unless the view and all engines are still the same.
+
+    Then a majority has had this view all the time, so no other view has started. That needs no farmd.
+    """
+    if not state.written_deadline_ns:
+        changed_ns = max((state.adopted_ns, *(peer.met_ns for peer in state.peers.values())))
+        if changed_ns > state.renewed_ns:
+            state.vouched = frozenset()
+    state.renewed_ns = state.lease.deadline_ns - state.view.lease_ns
+
+
+def shares_to_open(state: State) -> tuple[int, ...]:
+    """This node's shares without the databases that nobody vouches for. An event tells farmd of each of those."""
+    shares = list(state.shares)
+    for group, name in enumerate(state.settings.groups):
+        if group in state.settings.fenced and name not in state.vouched and shares[group]:
+            shares[group] = 0
+            text = f"the clients of {name} wait until farmd is sure that no other node has taken it over"
+            state.tell(EventType.SHARE_DOUBTED, text, group=group)
+    return tuple(shares)
