@@ -74,6 +74,16 @@ def test_a_database_that_another_node_takes_answers_here_no_more() -> None:
     assert status(world, 2).planes[0].own == ALL_BUCKETS
 
 
+def test_an_heir_keeps_a_database_open_without_a_word_of_farmd() -> None:
+    world = formed(Farm(3, fenced=True))
+    doubts = told(world, 1).count(EventType.SHARE_DOUBTED)
+    assert world.hand_over(N1, MS)
+    world.request(N0, Drain(N2))
+    wait(world, SECOND)
+    assert status(world, 1).planes[0].own == status(world, 1).view.share(0, N1)
+    assert told(world, 1).count(EventType.SHARE_DOUBTED) == doubts
+
+
 @pytest.mark.parametrize(("held", "is_stopped"), [(N2, False), (N2, True), (N3, False)])
 def test_a_node_that_failed_often_comes_in_at_once_only_for_a_database_that_needs_it(
     held: NodeId, is_stopped: bool

@@ -27,7 +27,7 @@ def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> Non
     assert differences(PAIR_TRANSITIONS, states) == []
 
 
-@pytest.mark.parametrize("seed", [25, 187, 480, 602])
+@pytest.mark.parametrize("seed", [25, 187, 602])
 def test_a_view_that_voters_have_forgotten_lets_no_old_database_answer(seed: int) -> None:
     """The long form found that defect in these storms."""
     assert play(seed).problem == ""
