@@ -213,14 +213,14 @@ def primary(lab: Lab) -> str:
 
 
 @contextlib.contextmanager
-def committing_clients(lab: Lab, folder: Path, address: str = str(VIP)) -> Iterator[Commits]:
+def committing_clients(lab: Lab, folder: Path, address: str = str(VIP), kept_at: str = str(VIP)) -> Iterator[Commits]:
     """Clients that commit all the time. At the end every row that they were told of must be there, and never may two
-    servers have served at once.
+    servers have served at once. `kept_at`: where the table is emptied and looked up.
     """
     ledger = folder / "ledger"
     commits = Commits(ledger)
     sources = [f"10.77.0.{201 + number}" for number in range(4)]
-    sql(lab, "TRUNCATE t")
+    sql(lab, "TRUNCATE t", kept_at)
     script = [sys.executable, str(Path(committing.__file__)), str(ledger), address, *sources]
     process = subprocess.Popen(netns.enter(lab.plan.host("client1").namespace, script), start_new_session=True)
     try:
@@ -230,7 +230,7 @@ def committing_clients(lab: Lab, folder: Path, address: str = str(VIP)) -> Itera
     finally:
         process.kill()
         process.wait()
-    there = {tuple(map(int, line.split("|"))) for line in sql(lab, "SELECT client, n FROM t").splitlines()}
+    there = {tuple(map(int, line.split("|"))) for line in sql(lab, "SELECT client, n FROM t", kept_at).splitlines()}
     lost = [commit for commit in commits.seen() if (commit.client, commit.row) not in there]
     assert lost == []
     assert commits.two_servers() == []

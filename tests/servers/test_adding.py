@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl module add postgresql` for a database of 1 GiB that clients write to. `pytest -s` shows the times."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from farmd.lab.lab import Lab
+from tests.servers import database
+from tests.servers.conftest import MakeServers
+from tests.servers.database import committing_clients, in_order, must, sql
+
+pytestmark = pytest.mark.lab
+
+OWN = "10.77.0.11"
+"""The address of node 1: before the module is added, clients know no other."""
+GIB = """\
+CREATE TABLE t (client int, n int, PRIMARY KEY (client, n));
+CREATE TABLE bulk AS SELECT n, repeat(md5(n::text), 30) AS text FROM generate_series(1, 1 << 20) n"""
+
+
+def fill(lab: Lab) -> None:
+    """PostgreSQL runs on node 1 as Debian has set it up, and has 1 GiB of rows."""
+    must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
+    sql(lab, GIB, OWN)
+    assert int(sql(lab, "SELECT pg_database_size('postgres')", OWN)) >= 1 << 30
+
+
+def add_under_load(lab: Lab, folder: Path) -> None:
+    """Prints how long it takes until both copies are equal, and the longest time without a commit."""
+    size = must(lab, "node1", "du", "-sm", "/var/lib/postgresql/15/main").split()[0]
+    with committing_clients(lab, folder, OWN, kept_at=OWN) as commits:
+        began_ns = time.monotonic_ns()
+        database.add_module(lab, "postgresql", "db", "")
+        protected_s = (time.monotonic_ns() - began_ns) / 1e9
+        database.goes_on(lab, commits)
+        first_s, last_s = ((at_ns - began_ns) / 1e9 for at_ns in commits.pause_ns(began_ns))
+    print(
+        f"{size} MiB: protected after {protected_s:.1f} s; no commit for {last_s - first_s:.1f} s from {first_s:.1f} s"
+    )
+
+
+def test_the_other_server_gets_all_rows_while_clients_write(
+    make_servers: MakeServers, package: Path, tmp_path: Path
+) -> None:
+    lab = make_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
+    database.form_farm(lab, package)
+    fill(lab)
+    add_under_load(lab, tmp_path)
+    count = "SELECT (SELECT count(*) FROM bulk), (SELECT count(*) FROM t)"
+    rows = sql(lab, count)
+
+    must(lab, "node1", "farmctl", "module", "swap", "db")
+    in_order(lab, "node2")
+    assert sql(lab, count) == rows
