@@ -250,7 +250,10 @@ def _signal_agent(lab: Lab, node: str, signal: str) -> None:
 
 def _engine(lab: Lab, node: str) -> None:
     """The primary's membership engine hangs, and nothing else."""
+    since_ns = time.time_ns()
     must(lab, node, "systemctl", "kill", "--signal=STOP", "farm-engine")
+    # Until then it may still say that it serves, though the other node may get the database.
+    _wait_told(lab, node, since_ns, "the membership engine runs")
 
 
 def _farmd(lab: Lab, node: str) -> None:

@@ -336,7 +336,7 @@ class JointWorld(World):
         self.at(0, self._pulse)
 
     def settings(self, name: NodeId) -> Settings:
-        self.services[self.file.id] = (Service(GROUP, 1),)
+        self.services[self.file.id] = (Service(0, 2), Service(GROUP, 1))  # The farm's own group is judged, too.
         settings = EngineConfig.of(self.config(name), bytes(16)).settings
         return replace(settings, config_id=self.file.id, timing=self.farm.timing)
 
