@@ -13,6 +13,8 @@ from farmd.modules.takeover import CopyRole, CopySeen
 
 BLANK = "0"
 """The generation of a copy that holds nothing of the mirror."""
+REPLACED = (CopyRole.SECONDARY, CopyRole.TARGET, CopyRole.IDLE)
+"""Roles in which an application that still runs has certainly lost its files."""
 _ROLES = {
     "primary": CopyRole.PRIMARY,
     "secondary": CopyRole.SECONDARY,

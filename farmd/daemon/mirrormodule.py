@@ -22,7 +22,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.config.modulepair import has_arbiter
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
-from farmd.daemon.copyseen import BLANK, promote_order, seen_of, step_after_refusal, without_register
+from farmd.daemon.copyseen import BLANK, REPLACED, promote_order, seen_of, step_after_refusal, without_register
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.moduleplan import DECIDE, UNDECIDED
@@ -131,8 +131,8 @@ class MirrorModule:
     @property
     def can_move(self) -> bool:
         """Whether the module runs here, and would move to the other node if this node were drained."""
-        pair, seen = self._keeper.config.pair, self._seen
-        return seen.copy.role is CopyRole.PRIMARY and can_hand_over(seen) and pair is not None and pair.by_itself
+        pair = self._keeper.config.pair
+        return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
 
     def problems(self) -> Iterator[ProblemData]:
         """What would keep the other node from taking the module over, even if all is well here."""
@@ -142,8 +142,8 @@ class MirrorModule:
             yield self.fitness.stopped_there()
         pair = self._keeper.config.pair
         if pair is not None and pair.by_itself and not has_arbiter(self._config):
-            name, step = self._keeper.config.name, DECIDE[0].upper() + DECIDE[1:]
-            text = f"module {name} {UNDECIDED}"
+            name = self._keeper.config.name
+            text, step = f"module {name} {UNDECIDED}", DECIDE[0].upper() + DECIDE[1:]
             yield ProblemData(severity="warning", text=text, next_step=step, module=name, order="third-vote")
 
     @property
@@ -166,6 +166,8 @@ class MirrorModule:
 
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
+        if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
+            self._keeper.allow(False, at_once=True)  # The first step may wait for the engine, and restarts would fail.
         with suppress(FarmError, OSError):  # `_start_mirror` reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
@@ -182,8 +184,7 @@ class MirrorModule:
                 task.cancel()
 
     def _expects_clients(self) -> bool:
-        is_primary = self._seen.copy.role is CopyRole.PRIMARY and self._seen.in_view
-        return is_primary and bool(self._keeper.serving) and self._had_clients is False
+        return self.is_primary and self._seen.in_view and bool(self._keeper.serving) and self._had_clients is False
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
@@ -353,8 +354,7 @@ class MirrorModule:
             if status.get("old_application") and not self._keeper.machine.runs:
                 await self._mirrors.order(self._mirror.name, "application-ended", {})
         seen = self._copy_of(status)
-        is_new = status.get("generation", BLANK) == BLANK
-        if not is_new:
+        if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
                 self._keeper.first_mark.unlink(missing_ok=True)
         elif seen.role is CopyRole.IDLE and self._keeper.first_mark.exists():

@@ -120,6 +120,21 @@ def engine_restarts_without_register(history: JointHistory) -> None:
     history.commits(primary, within_s=10)
 
 
+def farmd_starts_as_secondary(history: JointHistory) -> None:
+    """The primary is replaced while its farmd is away. The next farmd finds the application, and a silent engine."""
+    lost, world = history.primary, history.world
+    assert lost.farmd is not None
+    lost.farmd.freeze(60 * SECOND)
+    history.cut(lost.host.id)
+    history.commits(lost.other)
+    world.network.cut.clear()
+    history.until(lambda: world.steps.roles() is not None, "the copies do not get in sync", 20)
+    world.stall(lost.host.id, 3 * SECOND)
+    lost.crash(lost.farmd)
+    lost.start_farmd()
+    history.until(lambda: not lost.service.runs, "the old application waits for the engine", 0.5)
+
+
 def agent_is_late(history: JointHistory) -> None:
     """That is no reason to end the application."""
     primary = history.primary

@@ -18,6 +18,11 @@ from tests.sim.joint.server import Third
 AIMED = dict.fromkeys([*((hunt.story, hunt.third) for hunt in HUNTS.values()), (aimed.all_cables_out, Third.WITNESS)])
 
 
+def test_a_farmd_that_starts_ends_an_application_without_files_before_its_engine_answers() -> None:
+    """Else it restarts the application in vain meanwhile, gives it up, and this server cannot take over any more."""
+    assert play(0, aimed.farmd_starts_as_secondary, Third.WITNESS).problem == ""
+
+
 def test_whatever_happens_it_serves_again_by_itself_and_nothing_is_lost() -> None:
     with gone(TakeoverMachine, "state") as states:
         outcomes = [play(seed) for seed in range(15)]
