@@ -438,6 +438,10 @@ class World:
         if event.type is EventType.SHARE_DOUBTED:
             self.at(self.now_ns, self.doubted, name, event.data["group"])
 
+    def is_fenced(self, group: int) -> bool:
+        """Whether a node must hold no connections of this group's buckets while another node owns them."""
+        return self.farm.fenced
+
     def doubted(self, name: NodeId, group: int) -> None:
         """No register is here, so farmd vouches at once. It asks for no weight: that would undo people's orders."""
         if (node := self.hosts[name].node) is not None and self._running(name) is None:
@@ -518,7 +522,7 @@ class World:
                     continue
                 if own and theirs and here != there:
                     both = own | theirs  # the same buckets mean other clients
-                if self.farm.fenced and here == there:
+                if here == there and self.is_fenced(here.group):
                     both |= own & other.claims(there.group) | theirs & host.claims(here.group)
                 if both:
                     seconds = self.now_ns / SECOND

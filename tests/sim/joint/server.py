@@ -377,6 +377,9 @@ class JointWorld(World):
                 if command.event.type == "view.started":
                     server.order(lambda daemon: daemon.module.wake())
 
+    def is_fenced(self, group: int) -> bool:
+        return group == GROUP
+
     def doubted(self, name: NodeId, group: int) -> None:
         self.servers[name].order(lambda daemon: daemon.shares.wake())
 
