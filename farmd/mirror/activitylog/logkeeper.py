@@ -58,6 +58,7 @@ class LogKeeper:
         """
         self.fs, self._tell, self._failed = fs, tell, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
+        """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest that `may_forget` has got."""
         self._file = JournalFile(path, mirror)
         try:
             bitmap = self._file.read()
@@ -145,7 +146,10 @@ class LogKeeper:
             self._log.give_back()
 
     def checkpoint(self) -> None:
-        """Wait until both disks have every change made before this call. Raises KernelError if the peer is lost."""
+        """Bring every change made before this call to both disks, wait for the tally, and let the log forget them.
+
+        Raises KernelError if the peer is lost, or the journal cannot be written.
+        """
         with self._checkpointing:
             self._checkpoint_ended.clear()
             self._covered = None

@@ -5,8 +5,8 @@ One rule makes both safe at every interruption: as long as `farmd.image` is in t
 gets its name only when it is complete and durable. It is deleted only when the files that were copied out of it are
 complete and durable.
 
-A marker file in the mirror's folder says that the files beside the image are copies of what the image holds. Without a
-marker file, somebody else has put those files there, and this module deletes nothing.
+A flag file in the mirror's folder says that the files beside the image are copies of what the image holds. Without a
+flag file, somebody else has put those files there, and this module deletes nothing.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
 
 PACKING, UNPACKING = "packing", "unpacking"
-"""The names of the two marker files."""
+"""The names of the two flag files."""
 _LOST = "lost+found"
 _CLOEXEC, _SET_STRING, _CREATE = 1, 1, 6
 """FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC, FSCONFIG_SET_STRING, FSCONFIG_CMD_CREATE."""

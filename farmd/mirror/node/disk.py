@@ -21,7 +21,7 @@ from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECEIVER_FOLDER = "receiver"
-"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and marker files.
+"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and flag files.
 
 A hostile receiver can put anything there. So others follow no name in it, and open its files only by `open_regular`.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The journal (the activity log's file) of a node that has nothing mounted, and two marker files beside it.
+"""The journal (the activity log's file) of a node that has nothing mounted, and two flag files beside it.
 
 While the directory is mounted, the data path's process writes the journal (`farmd.mirror.activitylog.logkeeper`). At
 other times the agent itself reads and replaces it, as the core commands.

@@ -263,7 +263,7 @@ class PrimarySide:
 
     async def may_forget(self, number: int) -> None:
         """Let the activity log forget what the sync with this number has brought to both disks."""
-        if self._child is not None:  # The last checkpoint comes after the unmount.
+        if self._child is not None:  # Also when nothing is mounted: a resigning primary's checkpoint comes then.
             with contextlib.suppress(KernelError):
                 await self._child.do("may-forget", number=number)
 

@@ -12,6 +12,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`)
+                       old-application  whether a module's application may still run on this node (`may_run`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`.
 """
@@ -86,7 +87,10 @@ class SecondarySide:
         self.progress: PassProgress | None = None
         """Counters of the running pass, if there is one."""
         self.received = False
-        """Changes have come since the copy was last synced to its disk. A power loss could take them."""
+        """A stream or a resync from the log has begun, so the copy may have changes that a power loss could take.
+
+        The agent clears this only when it has synced the copy after a promotion.
+        """
         self._tasks = Tasks()
         self._syncing: asyncio.Task[None] | None = None
         """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""

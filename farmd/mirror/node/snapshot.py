@@ -56,7 +56,7 @@ class CopySnapshot:
         self._folder, self._config = folder, config
         self._path = folder / "snapshot"
         self.before = folder / RECEIVER_FOLDER / "before"
-        """This file holds the record that the copy had before the resync. It is emptied before anything changes."""
+        """The file with the copy's record from before the resync. It is removed or emptied before anything changes."""
         self._fingerprint = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None

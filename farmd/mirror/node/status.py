@@ -107,6 +107,7 @@ def _newer(agent: Agent) -> str | None:
     mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
+    # A node that was restored from a snapshot may have the peer's generation. Only its tally shows that it is older.
     tally = mine.tally if theirs.tally is None else theirs.tally
     if mine.consistent and theirs.consistent and abs(ahead := mine.tally - tally) >= RESTORED_GAP:
         return "this" if ahead > 0 else "peer"

@@ -123,7 +123,7 @@ def main() -> None:
     parser.add_argument("--control", type=int, required=True, metavar="FD")
     arguments = parser.parse_args()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the agent too, which ends this process in order
-    # A caged child is process 1 of its PID namespace, and would ignore SIGTERM without a handler.
+    # Every child is process 1 of its PID namespace, and would ignore SIGTERM without a handler.
     signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     os.chdir("/")
     _protect_process()

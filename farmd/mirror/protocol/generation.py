@@ -74,7 +74,7 @@ class Relation(StrEnum):
     BEHIND = "behind"
     """The peer's copy is a later state of this node's copy."""
     DIVERGED = "diverged"
-    """Each has a generation that the other does not know: split brain."""
+    """Split brain: each has a generation that the other does not know. `handshake.compare` adds restored nodes."""
 
 
 def relation(mine: Generation, my_history: History, theirs: Generation, their_history: History) -> Relation:

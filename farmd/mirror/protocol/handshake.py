@@ -19,7 +19,7 @@ class HandshakeResult(StrEnum):
     WAIT = "wait"
     """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
-    """This node is primary, but the peer's copy is a later state of this node's copy: the peer took over."""
+    """This node is primary, but the peer has a later state of its copy: it took over, or this node was restored."""
     SPLIT_BRAIN = "split-brain"
     """Each copy has writes that the other does not know. The administrator chooses which counts."""
     FOREIGN = "foreign"

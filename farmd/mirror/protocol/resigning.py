@@ -120,7 +120,10 @@ def on_hello(state: MirrorState, hello: Hello) -> None:
 
 
 def on_flushed(state: MirrorState) -> None:
-    """This copy is durable, so the primary resigns. Only this copy may be promoted next, since the peer's is older."""
+    """This copy is durable, so the primary resigns without its peer.
+
+    If it had gone on alone, only this copy may be promoted next. If it lost the peer while it resigned, either may.
+    """
     if state.phase is not MirrorPhase.RESIGNING or state.resign_order is None:
         return
     if state.peer_sync is PeerSync.SYNCED:

@@ -64,7 +64,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.compare_all_next = True, False
     if theirs.tally is not None and theirs.tally > record.tally:
-        state.persist(tally=theirs.tally)  # The target takes this node's tally, and no tally may fall.
+        # `tally` raises only equal tallies, and the target does not take a lower one. So this node catches up.
+        state.persist(tally=theirs.tally)
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED
     state.greet()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary

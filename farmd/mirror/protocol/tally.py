@@ -2,13 +2,17 @@
 """The tally: a number in both records that shows when a node was restored from a snapshot (rule 10 in `core`).
 
 The activity log forgets a change when both disks have it. A disk that is restored to an earlier moment lacks that
-change again, and its generation may not show it. So before the log forgets, both nodes raise their tally:
+change again, and its generation may not show it. So before the log forgets, both nodes raise their tally by two. Time
+runs from left to right:
 
     primary     both disks are synced    writes 8             writes 9             its log forgets
     secondary   has 7                             writes 8             writes 9
 
 Each node writes its record first, and then tells the peer in its `Hello`. So after any crash the tallies differ by one
-at most. A node that is restored to a moment before the sync is at least two behind.
+at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
+
+*Snapshot* means here one of the whole server with its record, such as a virtual machine's. The agent's own snapshot of
+the copy (`farmd.mirror.node.snapshot`) is something else.
 """
 
 from __future__ import annotations
@@ -19,14 +23,14 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
 def on_disks_synced(state: MirrorState, number: int) -> None:
-    """The log wants to forget what both disks have: begin to raise the tally."""
+    """The log wants to forget what both disks have: begin to raise the tally, if the peer follows this node."""
     if state.peer_sync not in {PeerSync.NONE, PeerSync.ASKED}:
         state.tally_goal, state.sync_number = state.record.tally + RESTORED_GAP, number
         _raise(state)
 
 
 def on_hello(state: MirrorState, theirs: Hello) -> None:
-    """A node that follows the primary takes its tally. The primary goes on when the peer has done that."""
+    """A target or secondary takes the primary's tally if that is higher. A primary takes its next step (`_raise`)."""
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         _raise(state)
     elif theirs.tally is not None and theirs.tally > state.record.tally:
@@ -34,6 +38,10 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 
 
 def _raise(state: MirrorState) -> None:
+    """When the peer has this node's tally: add one, or at the goal let the log forget. Until then do nothing.
+
+    If the peer's release keeps no tally, the log may forget at once.
+    """
     mine, theirs = state.record.tally, state.peer_hello
     if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:
         return

@@ -85,6 +85,8 @@ def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
 
     The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
     that was restored from a snapshot, so the next resync of such a copy compares everything.
+    The tally goes back, too. Otherwise a node that is behind (rule 10 in `core`) would keep the primary's tally, which
+    it took as target, and no longer look behind.
     """
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return
