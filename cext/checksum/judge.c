@@ -153,10 +153,14 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	if (listing->fd >= 0 && !there && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
 	verdict->there = there;
+	if (skip_code(wanted) == EAGAIN) {
+		verdict->is = NAME_CHANGING;
+		return 0;
+	}
 	if (wanted->kind == CONTENT_SKIP || (there && mine->local.mount_root)) {
 		verdict->is = NAME_UNREADABLE;
 		verdict->finding = CHECKSUM_UNREADABLE;
-		verdict->code = wanted->kind == CONTENT_SKIP ? (int)(wanted->digest.low & 4095) : EXDEV;
+		verdict->code = wanted->kind == CONTENT_SKIP ? skip_code(wanted) : EXDEV;
 		return 0;
 	}
 	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode))

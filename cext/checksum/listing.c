@@ -75,6 +75,7 @@ static int keep_self(struct target *target, struct listing *listing, const struc
 				listing->folder->path);
 	listing->have_self = 1;
 	listing->self = wanted->meta;
+	listing->self_code = skip_code(wanted);
 	put(&listing->self_xattrs, wanted->xattrs, wanted->xattrs_length);
 	return listing->self_xattrs.failed ? target_fail(target, ENOMEM, "listing", listing->folder->path, "")
 					   : open_folder(target, listing);
@@ -171,6 +172,13 @@ static int reconcile_self(struct target *target, struct listing *listing)
 	struct entry_message wanted = {.xattrs = listing->self_xattrs.data,
 				       .xattrs_length = (uint32_t)listing->self_xattrs.used};
 
+	if (listing->self_code == EAGAIN)
+		return folder_again(target, listing->folder, "");
+	if (listing->self_code) {
+		listing->folder->may_differ = 1;
+		run_report(&target->run, CHECKSUM_UNREADABLE, listing->self_code, listing->folder->path, "");
+		return 0;
+	}
 	if (tree_stat(listing->fd, "", &mine) || xattrs_same(target, listing->fd, NULL, &wanted, &same))
 		return target_fail(target, errno, "reading", listing->folder->path, "");
 	if (same && meta_same(&listing->self, &mine.meta))

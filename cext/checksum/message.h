@@ -10,7 +10,7 @@ enum content_kind {
 	CONTENT_KNOWN = 1, // the source's memo proves it unchanged since `attempt`
 	CONTENT_HASH = 2,  // `digest` is that of the contents, or of a symbolic link's text
 	CONTENT_LARGE = 3, // to be compared block by block
-	CONTENT_SKIP = 4   // unreadable, or a mount point: the target keeps its own; `digest` is the errno
+	CONTENT_SKIP = 4   // unreadable, changing, or a mount point: the target keeps its own; see skip_code()
 };
 
 enum entries_flag {
@@ -44,6 +44,12 @@ struct entry_message {
 	const unsigned char *xattrs;
 	uint32_t xattrs_length;
 };
+
+// The errno for which the source has skipped the entry, or 0. EAGAIN: it may be readable in a moment.
+static inline int skip_code(const struct entry_message *m)
+{
+	return m->kind == CONTENT_SKIP ? (int)(m->digest.low & 4095) : 0;
+}
 
 struct segment_request {
 	uint32_t request;

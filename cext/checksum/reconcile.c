@@ -4,6 +4,7 @@
 //   verdict          a copying pass                                    a comparison
 //   NAME_EQUAL       nothing                                           nothing
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
+//   NAME_CHANGING    keeps what is here, lists the directory again     lists the directory again
 //   NAME_LINK        deletes what is here, makes a link                reports it
 //   NAME_NEW         deletes what is here, makes the name anew         reports it, and all below a directory
 //   NAME_BLOCKS      compares the blocks, and writes those that differ  compares the blocks
@@ -88,6 +89,8 @@ static int act(struct target *target, struct listing *listing, const struct entr
 	case NAME_UNREADABLE:
 		listing->folder->may_differ = 1;
 		return 0;
+	case NAME_CHANGING:
+		return folder_again(target, listing->folder, wanted->name);
 	case NAME_LINK:
 		return target->writes ? make_link(target, listing, wanted) : 0;
 	case NAME_NEW:

@@ -16,18 +16,15 @@ int scan_open(int folder, const char *name)
 	return fd < 0 && errno == EPERM ? openat(folder, name, flags) : fd;
 }
 
-// The entry cannot be read: the target keeps its own. -1 and errno if the entry has only vanished or changed its type,
-// or with EAGAIN: an attribute changed while it was read, or a program has a lease on the file.
+// The entry cannot be read: the target keeps its own. -1 and errno if that may pass. ENOENT: the entry has vanished.
+// EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a program has a lease on the file.
 static int skip(struct examined *found, int code)
 {
-	if (code == ENOENT || code == ELOOP || code == EAGAIN) {
-		errno = code;
-		return -1;
-	}
+	errno = code == ELOOP ? EAGAIN : code;
 	found->kind = CONTENT_SKIP;
-	found->digest = (struct digest){(uint64_t)code, 0};
+	found->digest = (struct digest){(uint64_t)errno, 0};
 	found->xattrs->used = 0;
-	return 0;
+	return errno == ENOENT || errno == EAGAIN ? -1 : 0;
 }
 
 static int examine_regular(struct scan *scan, int folder, const struct entry *entry, struct scratch *scratch,

@@ -149,8 +149,9 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 
 	if (exclude_child(run->options->excluded, listing->scan.folder, entry->name))
 		return 0;
-	if (examine(&listing->scan, folder, entry, 1, scratch, &found))
-		return 0; // it is changing just now (skip() in scan.c): the list goes without it
+	// The target deletes what the list lacks. So only a name that has vanished is left out.
+	if (examine(&listing->scan, folder, entry, 1, scratch, &found) && errno == ENOENT)
+		return *entry->name ? 0 : -1;
 	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
 		  found.target, found.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {

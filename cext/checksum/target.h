@@ -52,6 +52,7 @@ struct listing {
 	struct meta self;
 	struct buffer self_xattrs;
 	int have_self;
+	int self_code; // skip_code() of the directory's own entry
 };
 
 // A request under way.
@@ -122,10 +123,11 @@ struct verdict {
 	enum {
 		NAME_EQUAL,
 		NAME_UNREADABLE,
-		NAME_LINK,   // must be another name of a file that is here already
-		NAME_NEW,    // must be made
-		NAME_BLOCKS, // contents must be compared
-		NAME_META    // has other metadata
+		NAME_CHANGING, // the source could not read it just now
+		NAME_LINK,     // must be another name of a file that is here already
+		NAME_NEW,      // must be made
+		NAME_BLOCKS,   // contents must be compared
+		NAME_META      // has other metadata
 	} is;
 	uint32_t finding; // to be reported; 0: none
 	int code;	  // errno of an unreadable name

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The source cannot read a name just now: the target keeps its own, and the run says that it has not compared it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from farmd.mirror.resync.checksum import DifferenceKind
+from tests.checksum.rig import run
+
+pytestmark = pytest.mark.root
+
+_COPY = """
+import sys
+from pathlib import Path
+from tests.checksum.rig import run
+print(*(f"{one.kind.name} {one.path.decode()}" for one in run(*map(Path, sys.argv[1:])).findings))
+"""
+
+
+def test_a_file_with_a_lease_is_not_deleted_on_the_target(pair: tuple[Path, Path]) -> None:
+    source, target = pair
+    (source / "leased").write_text("new")
+    (target / "leased").write_text("older")
+    with (source / "leased").open("r+") as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # SIGIO would end this process
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        outcome = run(source, target)
+    assert [(one.kind, one.path) for one in outcome.findings] == [(DifferenceKind.CHANGING, b"leased")]
+    assert (target / "leased").read_text() == "older"
+
+
+@pytest.mark.parametrize("name", ["folder", "folder/file"])
+@pytest.mark.parametrize(
+    ("times", "finding", "kept"),
+    [(2, "META", b"new"), (1000, "CHANGING", b"older")],
+    ids=["for a moment", "all the time"],
+)
+def test_an_attribute_grows_while_it_is_read(
+    pair: tuple[Path, Path], name: str, times: int, finding: str, kept: bytes
+) -> None:
+    source, target = pair
+    (source / "folder").mkdir()
+    (source / "folder/file").write_text("x")
+    run(source, target)
+    os.setxattr(source / name, "user.growing", b"new")
+    os.setxattr(target / name, "user.growing", b"older")
+    library = source.parent / "growing.so"
+    build = ["cc", "-shared", "-fPIC", "-Wall", "-Werror", f"-DTIMES={times}", "-o", str(library)]
+    subprocess.run([*build, Path(__file__).with_name("growing.c")], check=True)
+
+    command = [sys.executable, "-c", _COPY, str(source), str(target)]
+    found = subprocess.check_output(command, env=os.environ | {"LD_PRELOAD": str(library)}, text=True, timeout=120)
+
+    assert found.strip() == f"{finding} {name}"
+    assert os.getxattr(target / name, "user.growing") == kept
