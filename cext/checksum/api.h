@@ -44,8 +44,7 @@ struct checksum_options {
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
 	uint32_t from_disk;   // read contents past the page cache, which may show data that the disk lost
 	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,
-	// and no memo. A slash at a path's end includes the names in that directory, and all that the target lacks
-	// below it. A directory below it that both sides have is not entered.
+	// and no memo. A slash at a path's end includes all below that directory.
 	const char *only;
 	uint64_t only_bytes; // length of `only`
 };

@@ -45,6 +45,15 @@ int target_fail(struct target *target, int code, const char *doing, const char *
 			*folder || *name ? name : "the replicated directory", strerror(code));
 }
 
+int must_list(struct target *target, const char *folder)
+{
+	HOLD_LOCK(&target->lock);
+	int added = todo_add(&target->todo, folder);
+
+	COUNT(&target->run, dirs_differing, added > 0);
+	return added < 0 ? target_fail(target, ENOMEM, "listing", folder, "") : 0;
+}
+
 int target_changes(struct target *target)
 {
 	const char *path = target->run.options->before_path;

@@ -163,8 +163,10 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 		verdict->code = wanted->kind == CONTENT_SKIP ? skip_code(wanted) : EXDEV;
 		return 0;
 	}
-	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode))
-		return 0; // the subdirectory is compared when it is listed itself
+	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode)) {
+		verdict->is = NAME_FOLDER;
+		return 0;
+	}
 	if (!there || (mine->meta.mode & S_IFMT) != (wanted->meta.mode & S_IFMT)) {
 		verdict->is = NAME_NEW;
 		verdict->finding = there ? CHECKSUM_TYPE : CHECKSUM_MISSING;

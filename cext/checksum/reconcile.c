@@ -3,6 +3,7 @@
 //
 //   verdict          a copying pass                                    a comparison
 //   NAME_EQUAL       nothing                                           nothing
+//   NAME_FOLDER      lists it, if a limited run includes all below it  the same
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
 //   NAME_CHANGING    keeps what is here, lists the directory again     lists the directory again
 //   NAME_LINK        deletes what is here, makes a link                reports it
@@ -53,10 +54,7 @@ static int create(struct target *target, struct listing *listing, const struct e
 			return target_fail(target, ENAMETOOLONG, "creating", listing->folder->path, wanted->name);
 		if (hashset_add(&target->made, name_key(target, path)) < 0)
 			return target_fail(target, ENOMEM, "creating", path, "");
-		int added = todo_add(&target->todo, path);
-
-		COUNT(&target->run, dirs_differing, added > 0);
-		return added < 0 ? target_fail(target, ENOMEM, "listing", path, "") : 0;
+		return must_list(target, path);
 	}
 	if (wanted->links > 1 && links_note(target, listing, wanted, mine.local.inode))
 		return -1;
@@ -78,6 +76,20 @@ static int make_link(struct target *target, struct listing *listing, const struc
 	return target_fail(target, errno, "linking", listing->folder->path, wanted->name);
 }
 
+// In a run that is limited to named paths the source does not walk its tree. So the target must ask for the directory.
+static int enter_folder(struct target *target, struct listing *listing, const char *name)
+{
+	char path[PATH_BYTES];
+
+	if (!target->run.selection.active)
+		return 0;
+	if (path_join(path, listing->folder->path, name)) {
+		run_report(&target->run, CHECKSUM_UNREADABLE, ENAMETOOLONG, listing->folder->path, name);
+		return 0;
+	}
+	return selection_has_above(&target->run.selection, path) ? must_list(target, path) : 0;
+}
+
 static int act(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	       const struct verdict *verdict)
 {
@@ -86,6 +98,8 @@ static int act(struct target *target, struct listing *listing, const struct entr
 	if (target->writes && replaces && remove_entry(target, listing, &verdict->mine))
 		return -1;
 	switch (verdict->is) {
+	case NAME_FOLDER:
+		return enter_folder(target, listing, wanted->name);
 	case NAME_UNREADABLE:
 		listing->folder->may_differ = 1;
 		return 0;

@@ -33,22 +33,23 @@ void selection_free(struct selection *selection)
 	hashset_free(&selection->paths);
 }
 
+int selection_has_above(const struct selection *selection, const char *path)
+{
+	for (size_t at = 0; selection->active && path[at]; at++)
+		if (path[at] == '/' && hashset_has(&selection->paths, key_of(path, at + 1)))
+			return 1;
+	return selection->everything;
+}
+
 int selection_has(const struct selection *selection, const char *folder, const char *name)
 {
 	char path[PATH_BYTES];
-	size_t length;
 
 	if (!selection->active || selection->everything || !*name)
 		return 1;
 	if (path_join(path, folder, name))
 		return 0;
-	length = strlen(path);
-	if (hashset_has(&selection->paths, key_of(path, length)))
-		return 1;
-	for (size_t at = 0; at < length; at++)
-		if (path[at] == '/' && hashset_has(&selection->paths, key_of(path, at + 1)))
-			return 1;
-	return 0;
+	return hashset_has(&selection->paths, key_of(path, strlen(path))) || selection_has_above(selection, path);
 }
 
 int selection_folders(const struct checksum_options *options, int (*each)(void *context, const char *folder),

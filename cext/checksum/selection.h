@@ -16,7 +16,9 @@ struct selection {
 // Loads the list from the options. -1 without memory.
 int selection_load(struct selection *selection, const struct checksum_options *options);
 void selection_free(struct selection *selection);
-// Whether the run looks at this name: the list has it, or has a directory above it with a slash at its end.
+// Whether the list has a directory above this path with a slash at its end.
+int selection_has_above(const struct selection *selection, const char *path);
+// Whether the run looks at this name: the list has it, or selection_has_above().
 int selection_has(const struct selection *selection, const char *folder, const char *name);
 // Calls `each` for the directories to list: those that hold a name of the list.
 int selection_folders(const struct checksum_options *options, int (*each)(void *context, const char *folder),

@@ -13,17 +13,6 @@
 #define LISTINGS 16u  // most lists under way
 #define JOBS	 256u // while so many files wait, no further list is asked for
 
-static void must_list(struct target *target, const char *folder)
-{
-	HOLD_LOCK(&target->lock);
-	int added = todo_add(&target->todo, folder);
-
-	if (added < 0)
-		target_fail(target, ENOMEM, "listing", folder, "");
-	else
-		COUNT(&target->run, dirs_differing, (uint64_t)added);
-}
-
 static void scan_one(void *context, void *item, struct scratch *scratch)
 {
 	struct target *target = context;

@@ -100,6 +100,8 @@ struct scan_job {
 int todo_add(struct todo *todo, const char *folder);
 void todo_free(struct todo *todo);
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
+// Queues a directory to be listed in this round. -1: the run has failed.
+int must_list(struct target *target, const char *folder);
 // Call this before each change. The first call empties the file `before_path` (api.h). 0, or -1 and errno.
 int target_changes(struct target *target);
 // Calls apply_meta() for `name` in `folder`, open as `fd`. If `fd` is negative, fails the run with the current errno.
@@ -122,6 +124,7 @@ static inline struct digest name_key(struct target *target, const char *name)
 struct verdict {
 	enum {
 		NAME_EQUAL,
+		NAME_FOLDER, // a directory on both sides, which is compared when it is listed itself
 		NAME_UNREADABLE,
 		NAME_CHANGING, // the source could not read it just now
 		NAME_LINK,     // must be another name of a file that is here already

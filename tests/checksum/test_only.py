@@ -63,6 +63,23 @@ def test_nothing_else_is_looked_at_or_changed(pair: tuple[Path, Path]) -> None:
     assert sorted(os.listdir(target)) == ["extra", "named", "other"]
 
 
+@pytest.mark.parametrize("kind", [DifferenceKind.MISSING, DifferenceKind.UNREADABLE])
+@pytest.mark.parametrize("path", [b"", b"folder"])
+def test_all_below_a_directory_that_was_not_compared_is_compared(
+    pair: tuple[Path, Path], kind: DifferenceKind, path: bytes
+) -> None:
+    source, target = pair
+    for name in ("folder", "other"):
+        (source / name / "deep/deeper").mkdir(parents=True)
+        (source / name / "deep/deeper/file").write_text("same")
+    run(source, target)
+    for name in ("folder", "other"):
+        (target / name / "deep/deeper/file").write_text("else")
+    found = only(pair, (Difference(kind, path, 0),), PassMode.VERIFY).findings
+    below = {b"folder/deep/deeper/file"} | (set() if path else {b"other/deep/deeper/file"})
+    assert {one.path for one in found} == below
+
+
 def test_no_name_at_all_is_nothing_to_do(pair: tuple[Path, Path]) -> None:
     (pair[0] / "file").touch()
     assert only(pair, (), PassMode.COPY).findings == ()
