@@ -70,7 +70,7 @@ static int apply_when_room(struct receiver *receiver, struct intake *intake, con
 
 	if (is_full(error))
 		acknowledge(receiver, intake);
-	while (is_full(error) && !is_over(receiver)) {
+	while (is_full(error) && !wait_pausable(receiver, is_over)) {
 		send_ack(receiver, ACK_ALIVE, atomic_load(&receiver->acked), frame->op, -error);
 		error = apply_frame(receiver, frame, payload);
 	}
@@ -140,7 +140,7 @@ static int wait_for_more(struct receiver *receiver, struct intake *intake)
 	return 1;
 }
 
-// 1 to go on, 0 at the end of the stream, else -errno.
+// 1 to go on, 0 at the end of the stream, else -errno. -EAGAIN: nothing has arrived.
 static int take_in(struct receiver *receiver, struct intake *intake)
 {
 	size_t room;
@@ -156,7 +156,7 @@ static int take_in(struct receiver *receiver, struct intake *intake)
 	room = BUFFER - intake->end;
 	got = transport_receive(&receiver->transport, intake->buffer + intake->end, room < PIECE ? room : PIECE);
 	if (got == -EAGAIN)
-		return wait_for_more(receiver, intake);
+		return -EAGAIN;
 	if (got < 0)
 		return receiver_fail(receiver, (int)-got, "the connection to the primary broke");
 	if (got == 0)
@@ -170,5 +170,7 @@ static int take_in(struct receiver *receiver, struct intake *intake)
 
 bool receiver_take_in(struct receiver *receiver)
 {
-	return apply_when_unpaused(receiver, take_in) == 1;
+	int result = apply_when_unpaused(receiver, take_in);
+
+	return (result == -EAGAIN ? wait_for_more(receiver, &receiver->intake) : result) == 1;
 }

@@ -34,19 +34,38 @@ static bool is_paused(void)
 	return false;
 }
 
+// `applying` held.
+static void await_unpaused(void)
+{
+	while (is_paused()) {
+		LEAVE_LOCK(&applying);
+		poll(NULL, 0, 1);
+	}
+}
+
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *))
 {
-	for (;; poll(NULL, 0, 1)) {
-		HOLD_LOCK(&applying);
-		if (!is_paused())
-			return apply(receiver, &receiver->intake);
+	HOLD_LOCK(&applying);
+	await_unpaused();
+	return apply(receiver, &receiver->intake);
+}
+
+bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct receiver *))
+{
+	bool result;
+
+	{
+		LEAVE_LOCK(&applying);
+		result = wait(receiver);
 	}
+	await_unpaused();
+	return result;
 }
 
 void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
-	if (ms) { // Waits for the reader, which holds this lock also while it waits for frames or for room.
+	if (ms) { // Waits until the reader has applied the frames that it has read, or waits for room.
 		HOLD_LOCK(&applying);
 	}
 }

@@ -105,6 +105,8 @@ bool receiver_take_in(struct receiver *receiver);
 
 // pause.c: a thread may change the copy only inside `apply`. Returns what that returns.
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
+// Calls `wait` from inside `apply`, and lets a pause begin meanwhile. Returns its result when that pause is over.
+bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct receiver *));
 // To be called after a file's contents have changed.
 void note_written(uint64_t offset, uint64_t length);
 

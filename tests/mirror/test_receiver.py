@@ -77,7 +77,10 @@ def test_a_short_fuzz_finds_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("sanitizers", ["thread", "address,undefined"])
 def test_its_threads_take_turns(tmp_path: Path, sanitizers: str) -> None:
-    """A disk that hangs does not stop the stream; each fsync is answered once, after it is done."""
+    """A disk that hangs does not stop the stream; each fsync is answered once, after it is done.
+
+    A pause does not wait for a receiver that waits for frames or for room.
+    """
     program = compile_with_receiver(tmp_path / "threads", "threads.c", f"-fsanitize={sanitizers}")
     inside = tmp_path / "inside"
     inside.mkdir()

@@ -3,7 +3,8 @@
 // This file replaces fdatasync(). At first it does not return, and the receiver must go on reading the stream. Then
 // comes a storm of writes and syncs. Every sync must be answered once, every write applied, and the files must be what
 // was sent. Prints what is wrong. It also replaces clock_gettime(): the wall clock is an hour ahead of the kernel's, as
-// if somebody had set that back.
+// if somebody had set that back. And it replaces poll() and pwrite(), to pause a receiver that waits for frames or for
+// room on its disk.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -32,11 +33,12 @@
 #define SYNCS	  5
 #define SILENCE	  20000 // ms: then something hangs
 
-static atomic_bool shut;
+static atomic_bool shut, full, stuck, polling;
 static atomic_int entered;
 static int line; // our end
 static uint64_t seq, applied;
 static int alive; // how often the receiver said that it lives
+static bool said_full;
 static unsigned char answered[FRAMES + 64], is_sync[FRAMES + 64];
 static unsigned char shadow[FILES][ROOM];
 
@@ -58,6 +60,22 @@ int clock_gettime(clockid_t clock, struct timespec *now)
 	if (clock == CLOCK_REALTIME)
 		now->tv_sec += 3600;
 	return (int)code;
+}
+
+ssize_t pwrite(int fd, const void *data, size_t size, off_t offset)
+{
+	errno = ENOSPC;
+	return atomic_load(&full) ? -1 : syscall(SYS_pwrite64, fd, data, size, offset);
+}
+
+// While `stuck`, the receiver's long waits do not end. They are the ones with two descriptors.
+int poll(struct pollfd *fds, nfds_t count, int timeout_ms)
+{
+	struct timespec time = {timeout_ms / 1000, timeout_ms % 1000 * 1000000L};
+
+	for (; count == 2 && timeout_ms > 2 && atomic_load(&stuck); usleep(1000))
+		atomic_store(&polling, true);
+	return ppoll(fds, count, timeout_ms < 0 ? NULL : &time, NULL);
 }
 
 static void fail(const char *what)
@@ -122,6 +140,7 @@ static bool take_ack(int timeout_ms)
 	    ack.seq > seq)
 		fail("an acknowledgement that means nothing");
 	alive += ack.kind == ACK_ALIVE;
+	said_full |= ack.code == ENOSPC;
 	if (ack.seq > applied)
 		applied = ack.seq;
 	if (ack.kind == ACK_DURABLE && (!is_sync[ack.seq] || answered[ack.seq]++))
@@ -160,6 +179,36 @@ static void while_the_disk_hangs(void)
 			fail("the receiver does not say that it lives");
 	atomic_store(&shut, false);
 	wait_for_syncs();
+}
+
+// The alarm ends this program if the pause waits for the receiver.
+static void pause_while_it_waits(bool for_room)
+{
+	uint64_t write = 0;
+
+	atomic_store(&full, for_room);
+	if (for_room) {
+		write = emit_write(0, true);
+		while (!said_full)
+			if (!take_ack(SILENCE))
+				fail("the receiver does not say that its disk is full");
+	}
+	atomic_store(&polling, false);
+	atomic_store(&stuck, true);
+	while (!atomic_load(&polling))
+		usleep(1000);
+	alarm(SILENCE / 1000);
+	receiver_pause(10 * SILENCE);
+	alarm(0);
+	atomic_store(&full, false);
+	atomic_store(&stuck, false);
+	if (!for_room)
+		write = emit_write(0, true);
+	for (int before = alive; alive < before + 3;)
+		if (!take_ack(SILENCE) || applied >= write)
+			fail("the paused receiver is silent, or applies a frame");
+	receiver_pause(0);
+	wait_for_applied(write);
 }
 
 static void storm(void)
@@ -230,6 +279,8 @@ int main(int count, char **words)
 		    &name, 1);
 	}
 	while_the_disk_hangs();
+	pause_while_it_waits(false);
+	pause_while_it_waits(true);
 	storm();
 	shutdown(line, SHUT_WR);
 	pthread_join(thread, NULL);
