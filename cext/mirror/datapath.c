@@ -85,9 +85,9 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 	int wanted = config->workers < 1 ? 1 : config->workers > MAX_WORKERS ? MAX_WORKERS : config->workers;
 	int code;
 
+	snprintf(error, (size_t)error_size, "out of memory");
 	if (!fs)
 		return NULL;
-	snprintf(error, (size_t)error_size, "out of memory");
 	fs->events.fd = -1;
 	code = prepare(fs, config);
 	if (!code) {
@@ -117,14 +117,16 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 
 static void end_threads(struct mirror *fs)
 {
-	if (!fs->threads_on)
+	if (fs->transport.fd < 0)
 		return;
-	pthread_join(fs->sender, NULL);
-	pthread_join(fs->ack_thread, NULL);
+	if (fs->sender_on)
+		pthread_join(fs->sender, NULL);
+	if (fs->ack_thread_on)
+		pthread_join(fs->ack_thread, NULL);
 	close(fs->transport.fd);
 	fs->transport.fd = -1;
 	fs->ack_have = 0;
-	fs->threads_on = false;
+	fs->sender_on = fs->ack_thread_on = false;
 }
 
 // Sets the state, and answers with `error` every operation that waits.
@@ -195,11 +197,12 @@ static struct pending *begin_stream(struct mirror *fs, struct transport transpor
 	fs->state = MIRROR_PAIRED;
 	event_say(fs, MIRROR_EVENT_ATTACHED, 0, "");
 	*code = thread_start(&fs->sender, peer_sender, fs);
+	fs->sender_on = !*code;
 	if (!*code)
 		*code = thread_start(&fs->ack_thread, peer_acks, fs);
-	fs->threads_on = !*code;
+	fs->ack_thread_on = !*code;
 	if (*code)
-		fs->state = MIRROR_UNDECIDED;
+		peer_lost(fs, -*code, "this node cannot start the threads that talk to the peer");
 	return list;
 }
 
@@ -215,6 +218,8 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t st
 		return -errno;
 	transport_prepare(fd);
 	peer_finish(fs, begin_stream(fs, (struct transport){fd, tls}, stream_id, epoch, &code), 0);
+	if (code) // now, because the caller frees `tls`
+		end_threads(fs);
 	return code;
 }
 

@@ -161,7 +161,7 @@ struct mirror {
 	bool full;			// the peer's disk is full, and an event said so
 	uint64_t full_ns;		// when the peer first reported its full disk
 	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second
-	bool threads_on;
+	bool sender_on, ack_thread_on;
 	struct chunk *queue, *queue_last;
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
 	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk

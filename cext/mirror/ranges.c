@@ -104,7 +104,7 @@ static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, i
 	return copy_and_send(fs, change, from_fd, to_fd);
 }
 
-static void copy_range(struct worker *worker, struct inode *from, struct inode *to, int to_fd, struct op *op)
+static int copy_range(struct worker *worker, struct inode *from, struct inode *to, int to_fd, struct op *op)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_copy_file_range_in *in = (const void *)worker->body;
@@ -119,29 +119,26 @@ static void copy_range(struct worker *worker, struct inode *from, struct inode *
 	ssize_t done;
 
 	// The peer cannot copy from a file that it does not have. After EXDEV the kernel reads and writes instead.
-	if (!to->excluded && stream_lacks(fs, from)) {
-		op->error = -EXDEV;
-		return;
-	}
+	if (!to->excluded && stream_lacks(fs, from))
+		return -EXDEV;
 	from_fd = inode_open(fs, from, false);
 	if (worker->in->uid)
 		drop_privileges(worker, to);
 	done = from_fd < 0 ? from_fd : copy_with_both_locked(fs, &change, from_fd, to_fd);
-	if (done < 0)
-		op->error = (int)done;
 	inode_put(from, from_fd);
 	times_note(fs, to);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)(done < 0 ? 0 : done)};
 	op->size = sizeof(struct fuse_write_out);
+	return done < 0 ? (int)done : 0;
 }
 
 static int copy_and_put(struct worker *worker, struct inode *to, struct op *op, void *context)
 {
 	int fd = *(int *)context;
+	int error = copy_range(worker, inode_of(worker->fs, worker->in->nodeid), to, fd, op);
 
-	copy_range(worker, inode_of(worker->fs, worker->in->nodeid), to, fd, op);
 	inode_put(to, fd);
-	return 0; // an error is in the op
+	return error;
 }
 
 void do_copy(struct worker *worker)

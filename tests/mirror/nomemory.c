@@ -1,8 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // Preloaded into a data path: the Nth request for memory of a thread that serves the file system fails. N is the number
-// in the file NO_MEMORY, which counts down; 0: none fails.
+// in the file NO_MEMORY, which counts down; 0: none fails. A new thread of the data path counts, too, because
+// it needs a stack.
 #define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdlib.h>
@@ -47,4 +51,15 @@ void *calloc(size_t count, size_t size)
 void *realloc(void *old, size_t size)
 {
 	return fails() ? NULL : __libc_realloc(old, size);
+}
+
+int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*run)(void *), void *context)
+{
+	__typeof__(pthread_create) *create = dlsym(RTLD_NEXT, "pthread_create");
+	Dl_info code;
+
+	if (left && __atomic_load_n(left, __ATOMIC_RELAXED) > 0 && dladdr(run, &code) &&
+	    strstr(code.dli_fname, "_mirrorfs") && __atomic_fetch_sub(left, 1, __ATOMIC_RELAXED) == 1)
+		return EAGAIN;
+	return create(thread, attributes, run, context);
 }

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.logpair import LogPair
-from tests.mirror.pair import EngineError, Pair
+from tests.mirror.pair import EngineError, Pair, connected
 from tests.mirror.test_loss import Writer
 
 pytestmark = pytest.mark.root
@@ -147,6 +147,35 @@ def test_files_that_could_not_be_opened_are_not_left_open(arm: Arm) -> None:
             step()
             # The engine keeps a file open that is read often.
             assert len(_opened(pair)) <= len(before) + 1, (before, _opened(pair))
+
+
+@pytest.mark.parametrize("thread", [1, 2], ids=["sender", "acks"])
+def test_a_stream_whose_thread_cannot_start_is_lost_and_closed(arm: Arm, thread: int) -> None:
+    with Pair() as pair:
+        ours, theirs = connected()
+        with ours, theirs:
+            socket_name = os.readlink(f"/proc/self/fd/{ours.fileno()}")
+            arm(thread)
+            with pytest.raises(EngineError, match="temporarily unavailable"):
+                pair.primary.do("attach", ours.fileno(), stream_id=1, epoch=1)
+        pair.primary.wait_for("lost", 10)
+        assert socket_name not in _opened(pair)
+        pair.join()
+        (pair.mount / "file").write_text("x")
+        assert (pair.copy / "file").read_text() == "x"
+
+
+def test_a_copy_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LD_PRELOAD", _library("badcopy", tmp_path))
+    with Pair() as pair:
+        (pair.mount / "from").write_text("x")
+        with (
+            (pair.mount / "from").open() as source,
+            (pair.mount / "to").open("w") as target,
+            pytest.raises(OSError, match="Input/output error"),
+        ):
+            os.copy_file_range(source.fileno(), target.fileno(), 1)
+        pair.primary.wait_for("disk-failed", 10)
 
 
 def test_a_file_that_is_deleted_as_soon_as_it_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
