@@ -48,7 +48,7 @@ static int map_all(int fd, uint64_t length, const struct secret *secret, struct 
 
 		if (mapping)
 			add_blocks(sum, secret, mapping->data, size);
-		result = mapping_holds(mapping) ? 0 : -1;
+		result = mapping_is_intact(mapping) ? 0 : -1;
 		mapping_close(mapping);
 	}
 	return result;

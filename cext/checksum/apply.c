@@ -26,7 +26,7 @@ int apply_make(int folder, const struct entry_message *wanted)
 	case S_IFDIR:
 		return mkdirat(folder, wanted->name, 0700);
 	case S_IFLNK:
-		return symlinkat(wanted->target, folder, wanted->name);
+		return symlinkat(wanted->link_text, folder, wanted->name);
 	default:
 		return mknodat(folder, wanted->name, type | 0600, makedev(wanted->meta.major, wanted->meta.minor));
 	}

@@ -36,7 +36,7 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	// ZEROS_MAX, a file of 16 TiB that is one hole would take 65,536 requests.
 	job->most_zeros = wanted->bytes_allocated <= ZEROS_MAX ? UINT64_MAX : ZEROS_MAX;
 	job->is_new = is_new;
-	job->compare_meta = meta_differs;
+	job->meta_differs = meta_differs;
 	job->inode = mine->local.inode;
 	job->fd = job->disk_fd = -1;
 	memcpy(job->name, wanted->name, length);
@@ -82,11 +82,11 @@ static int job_finish(struct target *target, struct file_job *job)
 	int data_differs = job->differing || job->other_size;
 	int result = 0;
 
-	if (job->moved)
+	if (job->changed)
 		result = folder_again(target, job->folder, job->name);
-	if (!job->is_new && (data_differs || job->compare_meta))
+	if (!job->is_new && (data_differs || job->meta_differs))
 		run_report(&target->run, data_differs ? CHECKSUM_DATA : CHECKSUM_META, 0, job->folder->path, job->name);
-	if (target->writes && job->fd >= 0 && !result && (job->is_new || data_differs || job->compare_meta))
+	if (target->writes && job->fd >= 0 && !result && (job->is_new || data_differs || job->meta_differs))
 		result = target_set_meta(target, job->fd, &job->meta, &job->xattrs, job->folder->path, job->name);
 	job_free(target, job);
 	return result;
@@ -138,7 +138,7 @@ static int job_open(struct target *target, struct file_job *job)
 		posix_fadvise(job->fd, 0, 0, POSIX_FADV_DONTNEED);
 	}
 	job->other_size = now.meta.size != job->meta.size;
-	if (job->other_size && target->writes && (target_changes(target) || resize(job, now.meta.size)))
+	if (job->other_size && target->writes && (before_change(target) || resize(job, now.meta.size)))
 		return target_fail(target, errno, "changing the size of", job->folder->path, job->name);
 	return 0;
 }
@@ -192,13 +192,13 @@ int job_ask(struct target *target, struct slot *slot)
 		return -1;
 	if (opened > 0 || !job->meta.size) {
 		dequeue(target);
-		job->moved |= opened;
+		job->changed |= opened;
 		return job_finish(target, job);
 	}
 	next_part(job, slot);
 	slot->job = job;
 	slot->asked = 0;
-	job->asked++;
+	job->requests++;
 	if (job->at == job->meta.size)
 		dequeue(target);
 	if (slot->flags & SEGMENT_ZEROS)
@@ -238,9 +238,9 @@ static int hash_parts(struct target *target, struct slot *slot, const struct map
 		size_t want = slot->length - done < IO_SIZE ? (size_t)(slot->length - done) : IO_SIZE;
 
 		run_pace_reading(&target->run, want);
-		if (mapping_holds(mapping))
+		if (mapping_is_intact(mapping))
 			digest_blocks(secret, mapping->data + done, want, digests);
-		if (!mapping_holds(mapping)) {
+		if (!mapping_is_intact(mapping)) {
 			// A block that the disk cannot read gets the digest 0, which matches no real block. So it
 			// differs, and a resync writes it anew.
 			if (!read_or_zeros(fd, data, want, slot->offset + done))
@@ -317,7 +317,7 @@ int contents_blocks(struct target *target, struct slot *slot, struct reader *bod
 
 	if (body->bad || !part_fits(target, slot, offset, length))
 		return bad_part(target);
-	if (target_changes(target) || write_part(slot->job, offset, body->at, length))
+	if (before_change(target) || write_part(slot->job, offset, body->at, length))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	// Starts the write to the disk now, so that less is left for the sync at the end.
 	if (!slot->job->is_new && slot->job->meta.size > SMALL_FILE)
@@ -332,7 +332,7 @@ int contents_zeros(struct target *target, struct slot *slot, struct reader *body
 
 	if (body->bad || !part_fits(target, slot, offset, length))
 		return bad_part(target);
-	if (target_changes(target) || zero_part(slot->job, offset, length, hole))
+	if (before_change(target) || zero_part(slot->job, offset, length, hole))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	return 0;
 }
@@ -351,7 +351,7 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 	COUNT(run, bytes_differing, differing);
 	job->differing += differing;
 	if (status == SEGMENT_CHANGED || status == SEGMENT_GONE)
-		job->moved = 1;
+		job->changed = 1;
 	if (status == SEGMENT_ERROR) {
 		job->folder->may_differ = 1;
 		run_report(run, CHECKSUM_UNREADABLE, (int)(code & 4095), job->folder->path, job->name);
@@ -359,8 +359,8 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 	slot->busy = 0;
 	slot->job = NULL;
 	target->busy--;
-	job->asked--;
-	return job->asked || job->at < job->meta.size ? 0 : job_finish(target, job);
+	job->requests--;
+	return job->requests || job->at < job->meta.size ? 0 : job_finish(target, job);
 }
 
 void jobs_free(struct target *target)
@@ -369,7 +369,7 @@ void jobs_free(struct target *target)
 	for (unsigned int i = 0; i < WINDOW; i++) {
 		struct file_job *job = target->slots[i].job;
 
-		if (job && --job->asked == 0 && job->at == job->meta.size)
+		if (job && --job->requests == 0 && job->at == job->meta.size)
 			job_free(target, job);
 	}
 	while (target->first_job) {

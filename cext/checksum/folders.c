@@ -54,7 +54,7 @@ int must_list(struct target *target, const char *folder)
 	return added < 0 ? target_fail(target, ENOMEM, "listing", folder, "") : 0;
 }
 
-int target_changes(struct target *target)
+int before_change(struct target *target)
 {
 	const char *path = target->run.options->before_path;
 
@@ -71,7 +71,7 @@ int target_changes(struct target *target)
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
 		    const char *folder, const char *name)
 {
-	if (fd >= 0 && !target_changes(target) && !apply_meta(fd, meta, xattrs))
+	if (fd >= 0 && !before_change(target) && !apply_meta(fd, meta, xattrs))
 		return 0;
 	return target_fail(target, errno, "setting owner, mode, time or attributes of", folder, name);
 }

@@ -57,9 +57,9 @@ static int data_same(struct target *target, struct listing *listing, const struc
 	if (S_ISLNK(mine->meta.mode)) {
 		ssize_t length = readlinkat(listing->fd, mine->name, text, sizeof(text) - 1);
 
-		return length < 0
-			   ? -1
-			   : (size_t)length == strlen(wanted->target) && !memcmp(text, wanted->target, (size_t)length);
+		return length < 0 ? -1
+				  : (size_t)length == strlen(wanted->link_text) &&
+					!memcmp(text, wanted->link_text, (size_t)length);
 	}
 	if (!S_ISREG(mine->meta.mode))
 		return mine->meta.major == wanted->meta.major && mine->meta.minor == wanted->meta.minor;

@@ -61,7 +61,7 @@ static int open_folder(struct target *target, struct listing *listing)
 	listing->fd = tree_open_folder(root, path);
 	int is_missing = listing->fd < 0 && (errno == ENOENT || errno == ENOTDIR || errno == ELOOP);
 
-	if (is_missing && target->writes && target_changes(target) == 0)
+	if (is_missing && target->writes && before_change(target) == 0)
 		listing->fd = apply_folder(root, path, &target->scratch, folder_was_made, target);
 	if (listing->fd >= 0 || (is_missing && !target->writes))
 		return 0;

@@ -2,7 +2,7 @@
 // Maps a part of a file, so that it can be hashed in the page cache: the kernel's copy for read() costs more than the
 // hash. If a mapped page cannot be read (the file was cut short, the disk fails), the kernel sends SIGBUS, which would
 // end the process. Our handler puts zeros in the place of the whole part and sets `lost`. So hash the data first, then
-// call mapping_holds(). If that returns 0, throw the result away and use pread(), which also tells the error. Never
+// call mapping_is_intact(). If that returns 0, throw the result away and use pread(), which also tells the error. Never
 // give a mapping to a system call or send from it: the file may change between hashing and sending.
 #ifndef CHECKSUM_MAPPING_H
 #define CHECKSUM_MAPPING_H
@@ -29,7 +29,7 @@ struct mapping *mapping_open(int fd, uint64_t offset, size_t length);
 void mapping_close(struct mapping *mapping);
 
 // Call this after reading from the mapping. Returns 0 if the data read may have been zeros instead of the file's.
-static inline int mapping_holds(const struct mapping *mapping)
+static inline int mapping_is_intact(const struct mapping *mapping)
 {
 	return mapping && !mapping->lost;
 }

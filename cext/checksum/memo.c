@@ -305,7 +305,7 @@ static void flush_locked(struct memo *memo)
 	memo->pending_used = 0;
 }
 
-int memo_may(const struct memo *memo, const struct entry *entry)
+int memo_may_note(const struct memo *memo, const struct entry *entry)
 {
 	const struct local *l = &entry->local;
 

@@ -73,7 +73,7 @@ unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
 struct digest memo_folder(const struct memo *memo, const char *folder);
 // Whether this entry may go into the memo. It may not if it could change again and keep its stamp.
-int memo_may(const struct memo *memo, const struct entry *entry);
+int memo_may_note(const struct memo *memo, const struct entry *entry);
 // Adds `stamps` to the memo, one digest after the other.
 void memo_add(struct memo *memo, const struct buffer *stamps);
 // memo_flush() makes the partial memo durable; memo_commit() then replaces the kept memo with it.

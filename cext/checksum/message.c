@@ -3,7 +3,7 @@
 #include "message.h"
 
 void put_entry(struct buffer *b, const struct entry *entry, uint8_t kind, unsigned int attempt, struct digest digest,
-	       uint64_t version, const char *target, const struct buffer *xattrs)
+	       uint64_t version, const char *link_text, const struct buffer *xattrs)
 {
 	const struct meta *m = &entry->meta;
 
@@ -23,7 +23,7 @@ void put_entry(struct buffer *b, const struct entry *entry, uint8_t kind, unsign
 	put_u64(b, entry->local.inode);
 	put_u64(b, entry->local.bytes_allocated);
 	put_u64(b, version);
-	put_string(b, target, strlen(target));
+	put_string(b, link_text, strlen(link_text));
 	put_u32(b, (uint32_t)xattrs->used);
 	put(b, xattrs->data, xattrs->used);
 }
@@ -74,13 +74,13 @@ int take_entry(struct reader *r, struct entry_message *m)
 	m->inode = take_u64(r);
 	m->bytes_allocated = take_u64(r);
 	m->version = take_u64(r);
-	size_t target = take_string(r, m->target, sizeof(m->target));
+	size_t link_length = take_string(r, m->link_text, sizeof(m->link_text));
 
 	m->xattrs_length = take_u32(r);
 	m->xattrs = take(r, m->xattrs_length);
 	if (r->bad || (length && !name_is_good(m->name, length)) || !type_is_known(m->meta.mode) || !kind_fits(m) ||
-	    m->meta.mtime_ns > 999999999 || m->meta.size > INT64_MAX || memchr(m->target, 0, target) ||
-	    (S_ISLNK(m->meta.mode) && !target && m->kind != CONTENT_SKIP) || (!length && !S_ISDIR(m->meta.mode)))
+	    m->meta.mtime_ns > 999999999 || m->meta.size > INT64_MAX || memchr(m->link_text, 0, link_length) ||
+	    (S_ISLNK(m->meta.mode) && !link_length && m->kind != CONTENT_SKIP) || (!length && !S_ISDIR(m->meta.mode)))
 		return -1;
 	return xattrs_are_good(m->xattrs, m->xattrs_length) ? 0 : -1;
 }

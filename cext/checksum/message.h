@@ -39,8 +39,8 @@ struct entry_message {
 	struct meta meta;
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
-	uint64_t version;	 // changes with the source's inode; the target only hands it back
-	char target[LINK_BYTES]; // of a symbolic link
+	uint64_t version;	    // changes with the source's inode; the target only hands it back
+	char link_text[LINK_BYTES]; // of a symbolic link
 	const unsigned char *xattrs;
 	uint32_t xattrs_length;
 };
@@ -62,7 +62,7 @@ struct segment_request {
 };
 
 void put_entry(struct buffer *b, const struct entry *entry, uint8_t kind, unsigned int attempt, struct digest digest,
-	       uint64_t version, const char *target, const struct buffer *xattrs);
+	       uint64_t version, const char *link_text, const struct buffer *xattrs);
 int take_entry(struct reader *r, struct entry_message *m);
 void put_segment(struct buffer *b, const struct segment_request *m);
 int take_segment(struct reader *r, struct segment_request *m);

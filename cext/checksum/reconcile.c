@@ -32,7 +32,7 @@ int remove_entry(struct target *target, struct listing *listing, const struct en
 	int is_folder = S_ISDIR(mine->meta.mode), root = target->run.options->root_fd;
 	const char *path = listing->folder->path;
 
-	if (target_changes(target) || apply_delete(root, listing->fd, path, mine->name, is_folder, &target->scratch))
+	if (before_change(target) || apply_delete(root, listing->fd, path, mine->name, is_folder, &target->scratch))
 		return target_fail(target, errno, "deleting", path, mine->name);
 	return 0;
 }
@@ -43,7 +43,7 @@ static int create(struct target *target, struct listing *listing, const struct e
 	struct entry mine = {0};
 
 	if (target->writes &&
-	    (target_changes(target) || apply_make(listing->fd, wanted) || tree_stat(listing->fd, wanted->name, &mine)))
+	    (before_change(target) || apply_make(listing->fd, wanted) || tree_stat(listing->fd, wanted->name, &mine)))
 		return target_fail(target, errno, "creating", listing->folder->path, wanted->name);
 	if (S_ISDIR(wanted->meta.mode)) {
 		char path[PATH_BYTES];
@@ -68,7 +68,7 @@ static int make_link(struct target *target, struct listing *listing, const struc
 {
 	const struct link_name *other = links_find(links_of(target, listing), wanted->inode);
 
-	if (!target_changes(target) &&
+	if (!before_change(target) &&
 	    !apply_link(target->run.options->root_fd, other->path, other->target, listing->fd, wanted->name))
 		return 0;
 	if (errno == ESTALE || errno == ENOENT || errno == ELOOP)

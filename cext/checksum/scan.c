@@ -54,13 +54,13 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 
 static int examine_symlink(struct scan *scan, int folder, const struct entry *entry, struct examined *found)
 {
-	ssize_t length = readlinkat(folder, entry->name, found->target, sizeof(found->target) - 1);
+	ssize_t length = readlinkat(folder, entry->name, found->link_text, sizeof(found->link_text) - 1);
 
 	if (length < 0)
 		return skip(found, errno);
-	found->target[length] = 0;
+	found->link_text[length] = 0;
 	found->kind = CONTENT_HASH;
-	found->digest = digest_of(&scan->run->secret, found->target, (size_t)length);
+	found->digest = digest_of(&scan->run->secret, found->link_text, (size_t)length);
 	return 0;
 }
 
@@ -72,7 +72,7 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 	found->xattrs = scratch->more;
 	found->xattrs->used = 0;
 	found->digest = (struct digest){0, 0};
-	found->target[0] = 0;
+	found->link_text[0] = 0;
 	found->kind = CONTENT_NONE;
 	found->stamp =
 	    entry->stamp.low || entry->stamp.high ? entry->stamp : memo_stamp(scan->memo, scan->folder_key, entry);
@@ -163,7 +163,7 @@ static int visit(void *context, int folder, const struct entry *entry, struct sc
 	if (found.kind == CONTENT_LARGE || found.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
 		scan->force = 1;
 	digest_add(&scan->sum, entry_digest(&scan->run->secret, entry, &found));
-	if (memo_may(scan->memo, entry))
+	if (memo_may_note(scan->memo, entry))
 		put(scan->stamps, &found.stamp, sizeof(found.stamp));
 	return 0;
 }
@@ -174,7 +174,8 @@ static int visit_stamp(void *context, int folder, const struct entry *entry, str
 
 	(void)folder;
 	(void)scratch;
-	if (memo_may(scan->memo, entry) && !exclude_child(scan->run->options->excluded, scan->folder, entry->name) &&
+	if (memo_may_note(scan->memo, entry) &&
+	    !exclude_child(scan->run->options->excluded, scan->folder, entry->name) &&
 	    !(S_ISDIR(entry->meta.mode) && *entry->name)) {
 		put(scan->stamps, &entry->stamp, sizeof(entry->stamp));
 	}

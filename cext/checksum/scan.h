@@ -26,7 +26,7 @@ struct examined {
 	uint8_t kind;
 	unsigned int attempt;
 	struct digest digest, stamp; // with CONTENT_SKIP `digest` is the errno
-	char target[LINK_BYTES];
+	char link_text[LINK_BYTES];
 	struct buffer *xattrs;
 };
 

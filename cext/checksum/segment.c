@@ -133,8 +133,8 @@ static int compare_parts(struct job *job, uint64_t offset, uint64_t length, cons
 			errno = ECANCELED;
 			return -1;
 		}
-		if (mapping_holds(mapping) && all_same(job, offset + done, mapping->data + done, want) &&
-		    mapping_holds(mapping)) {
+		if (mapping_is_intact(mapping) && all_same(job, offset + done, mapping->data + done, want) &&
+		    mapping_is_intact(mapping)) {
 			COUNT(&job->source->run, bytes_hashed, want);
 			run_pace_reading(&job->source->run, want);
 		} else {

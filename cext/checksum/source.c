@@ -153,7 +153,7 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 	if (examine(&listing->scan, folder, entry, 1, scratch, &found) && errno == ENOENT)
 		return *entry->name ? 0 : -1;
 	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
-		  found.target, found.xattrs);
+		  found.link_text, found.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {
 		if (send_entries(listing, 0))
 			return -1;

@@ -33,15 +33,15 @@ struct file_job {
 	struct meta meta;
 	uint64_t version;
 	struct buffer xattrs;
-	int compare_meta; // the metadata differ, to be reported and mended at the end
+	int meta_differs; // the metadata differ, to be reported and mended at the end
 	int is_new;
 	int fd, disk_fd;     // disk_fd: to read past the page cache, or -1
 	uint64_t inode;	     // of the target's file
 	uint64_t at;	     // the next byte to ask for
 	uint64_t most_zeros; // bytes of zeros that one request may cover
 	uint64_t differing;
-	uint32_t asked;	       // requests under way
-	int moved, other_size; // the file changed or vanished meanwhile; the two sizes differed
+	uint32_t requests;	 // under way
+	int changed, other_size; // the file changed or vanished meanwhile; the two sizes differed
 	char name[];
 };
 
@@ -103,7 +103,7 @@ int target_fail(struct target *target, int code, const char *doing, const char *
 // Queues a directory to be listed in this round. -1: the run has failed.
 int must_list(struct target *target, const char *folder);
 // Call this before each change. The first call empties the file `before_path` (api.h). 0, or -1 and errno.
-int target_changes(struct target *target);
+int before_change(struct target *target);
 // Calls apply_meta() for `name` in `folder`, open as `fd`. If `fd` is negative, fails the run with the current errno.
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
 		    const char *folder, const char *name);

@@ -54,7 +54,7 @@ static int start_worker(struct mirror *fs)
 
 static int prepare(struct mirror *fs, const struct mirror_config *config)
 {
-	pthread_rwlockattr_t fair;
+	pthread_rwlockattr_t writers_first;
 
 	fs->config = *config;
 	fs->mount_point = strdup(config->mount_point);
@@ -71,9 +71,9 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	steady_cond_init(&fs->idle_wake);
 	pthread_cond_init(&fs->thaw_wake, NULL);
 	// Writers first, or a checkpoint could wait for ever while changes go on. No thread takes it twice for reading.
-	pthread_rwlockattr_init(&fair);
-	pthread_rwlockattr_setkind_np(&fair, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
-	pthread_rwlock_init(&fs->changes_lock, &fair);
+	pthread_rwlockattr_init(&writers_first);
+	pthread_rwlockattr_setkind_np(&writers_first, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
+	pthread_rwlock_init(&fs->changes_lock, &writers_first);
 	if (!fs->mount_point || !fs->patterns || fs->root_fd < 0)
 		return fs->root_fd < 0 ? -EBADF : -ENOMEM;
 	return events_start(&fs->events);
@@ -192,7 +192,7 @@ static struct pending *begin_stream(struct mirror *fs, struct transport transpor
 	fs->epoch = epoch;
 	fs->seq = 0;
 	fs->report_round++;
-	fs->said_ns = steady_ns();
+	fs->pinged_ns = steady_ns();
 	list = peer_take_pending(fs);
 	fs->state = MIRROR_PAIRED;
 	event_say(fs, MIRROR_EVENT_ATTACHED, 0, "");
@@ -202,7 +202,7 @@ static struct pending *begin_stream(struct mirror *fs, struct transport transpor
 		*code = thread_start(&fs->ack_thread, peer_acks, fs);
 	fs->ack_thread_on = !*code;
 	if (*code)
-		peer_lost(fs, -*code, "this node cannot start the threads that talk to the peer");
+		drop_peer(fs, -*code, "this node cannot start the threads that talk to the peer");
 	return list;
 }
 
@@ -241,7 +241,7 @@ void mirror_detach(struct mirror *fs)
 {
 	{
 		HOLD_LOCK(&fs->stream_lock);
-		peer_lost(fs, 0, "detached");
+		drop_peer(fs, 0, "detached");
 	}
 	end_threads(fs);
 }

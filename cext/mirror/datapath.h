@@ -55,9 +55,9 @@ struct inode {
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
 	// O_PATH unless `is_open`; -1: opened by handle when needed. adopt() sets the number once.
-	atomic_int path_fd;
+	atomic_int kept_fd;
 	atomic_int uses; // counts reads and writes; after many, inode_open() keeps the file open
-	// `path_fd` can read and write. inode_open() stores this flag after `path_fd`, and loads it before `path_fd`.
+	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
 	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_note()
@@ -110,7 +110,7 @@ struct event_ring {
 	int fd;
 	pthread_cond_t wake; // something was confirmed
 	uint64_t head, tail, number, confirmed;
-	uint64_t asked; // number of the last event that must be confirmed
+	uint64_t last_to_confirm; // number of the last event that must be confirmed
 	bool closed;
 	struct mirror_event *slots;
 };
@@ -155,8 +155,8 @@ struct mirror {
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// the last frame that was sent
 	uint64_t lag_bytes, lag_frames; // sent, and not applied yet
-	uint64_t said_ns, heard_ns;	// time of our last ping, and of the peer's last answer
-	uint64_t moved_ns;		// time of the peer's last answer other than ACK_ALIVE
+	uint64_t pinged_ns, heard_ns;	// time of our last ping, and of the peer's last answer
+	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer's disk is slow, and an event said so
 	bool full;			// the peer's disk is full, and an event said so
 	uint64_t full_ns;		// when the peer first reported its full disk
@@ -241,7 +241,7 @@ void stream_push(struct mirror *fs); // sends from the queue what the socket tak
 void stream_drop_queue(struct mirror *fs);
 bool stream_idle(struct mirror *fs); // the peer has acknowledged everything
 // Ends the stream: changes wait until it is decided how to go on without the peer. `why` is for people.
-void peer_lost(struct mirror *fs, int code, const char *why);
+void drop_peer(struct mirror *fs, int code, const char *why);
 
 // inodes.c
 struct inode *inode_of(struct mirror *fs, uint64_t id);

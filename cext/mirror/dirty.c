@@ -125,7 +125,7 @@ static uint64_t report_change(struct mirror *fs, int kind, struct inode *inode, 
 		report_by_kind(fs, kind, inode, true, offset, length);
 	if (fs->state != MIRROR_PAIRED && kind != MIRROR_EVENT_NAMES)
 		report_by_kind(fs, kind, inode, false, offset, length);
-	return fs->events.asked;
+	return fs->events.last_to_confirm;
 }
 
 // Reports a change that is about to begin. Returns the number that must be confirmed before it, or 0.

@@ -46,7 +46,7 @@ static uint64_t append(struct event_ring *ring, const struct mirror_event *event
 	*slot = used < EVENT_RING - 1 ? *event : overflow;
 	slot->number = ++ring->number;
 	if (event->waits)
-		ring->asked = slot->number;
+		ring->last_to_confirm = slot->number;
 	return slot->number;
 }
 

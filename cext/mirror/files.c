@@ -13,8 +13,8 @@
 #include "../bulk.h"
 #include "datapath.h"
 
-#define ANY_SIZE (1ull << 32)  // every file system holds files of this size
-#define LITTLE	 (64ull << 20) // a disk with fewer free bytes counts as nearly full
+#define ANY_SIZE	  (1ull << 32)	// every file system holds files of this size
+#define NEARLY_FULL_BYTES (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
 // Whether a file may grow to `end` bytes in its file system and in the activity log.
 static int range_fits(int fd, uint64_t end)
@@ -27,7 +27,7 @@ static int range_fits(int fd, uint64_t end)
 void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make)
 {
 	int fd = inode_open(worker->fs, inode, true), error = fd < 0 ? fd : range_fits(fd, offset + length);
-	bool is_kept = fd == inode->path_fd;
+	bool is_kept = fd == inode->kept_fd;
 
 	// Checked first: the peer gets the data before the local file, and must not get what this node then refuses.
 	if (error)
@@ -119,7 +119,7 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 		stream_change(fs, &change);
 	} else if (!has_failed) {
 		HOLD_LOCK(&fs->stream_lock);
-		peer_lost(
+		drop_peer(
 		    fs, EIO,
 		    "a write failed on this node and could not be undone on the peer, so the peer needs a resync");
 	}
@@ -129,7 +129,7 @@ static bool has_little_room(int fd)
 {
 	struct statfs found;
 
-	return !fstatfs(fd, &found) && (uint64_t)found.f_bfree * (uint64_t)found.f_bsize < LITTLE;
+	return !fstatfs(fd, &found) && (uint64_t)found.f_bfree * (uint64_t)found.f_bsize < NEARLY_FULL_BYTES;
 }
 
 // Writes here and at the peer. Returns how many bytes were written; if not all, `*error` says why.

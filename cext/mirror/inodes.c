@@ -14,7 +14,7 @@
 // A file stays open after this many reads and writes. Before that it is closed after each of them, because file systems
 // do useful work when a file is closed: ext4 writes out a file that was truncated and written again, and XFS frees the
 // space that it reserved.
-#define OFTEN 8
+#define KEEP_AFTER_USES 8
 
 static uint64_t slot_of(uint64_t ino)
 {
@@ -65,7 +65,7 @@ static struct inode *make(struct mirror *fs, const struct mirror_handle *handle,
 	inode->handle = *handle;
 	inode->ino = st->st_ino;
 	inode->fid = fs->next_fid++;
-	inode->path_fd = -1;
+	inode->kept_fd = -1;
 	inode->mode = st->st_mode;
 	inode->next = *slot;
 	*slot = inode;
@@ -119,7 +119,7 @@ static int look_up(struct mirror *fs, struct inode *parent, const char *name, in
 static bool adopt(struct mirror *fs, struct inode *inode, int fd)
 {
 	int none = -1;
-	bool adopted = atomic_compare_exchange_strong(&inode->path_fd, &none, fd);
+	bool adopted = atomic_compare_exchange_strong(&inode->kept_fd, &none, fd);
 
 	if (adopted)
 		atomic_fetch_add(&fs->open_paths, 1);
@@ -154,8 +154,8 @@ static void destroy(struct mirror *fs, struct inode *inode)
 		at = &(*at)->next;
 	*at = inode->next;
 	fs->inode_count--;
-	if (inode->path_fd >= 0) {
-		close(inode->path_fd);
+	if (inode->kept_fd >= 0) {
+		close(inode->kept_fd);
 		atomic_fetch_sub(&fs->open_paths, 1);
 	}
 	extents_free(&inode->reported[0].extents);
@@ -189,7 +189,7 @@ void inode_retire(struct mirror *fs, struct inode *inode)
 
 int inode_get(struct mirror *fs, struct inode *inode)
 {
-	return inode->path_fd >= 0 ? inode->path_fd : handle_open(&fs->parts, &inode->handle, O_PATH);
+	return inode->kept_fd >= 0 ? inode->kept_fd : handle_open(&fs->parts, &inode->handle, O_PATH);
 }
 
 int inode_open(struct mirror *fs, struct inode *inode, bool writes)
@@ -198,28 +198,28 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes)
 	int fd;
 
 	if (atomic_load(&inode->is_open))
-		return inode->path_fd;
+		return inode->kept_fd;
 	// `open_limit` is at most half of the process's limit. So a quarter of all descriptors stays free for files
 	// that are opened for one operation.
-	keep = atomic_fetch_add(&inode->uses, 1) >= OFTEN && fs->open_paths < fs->open_limit / 2 * 3;
-	fd = handle_open_data(&fs->parts, &inode->handle, inode->path_fd, writes || keep ? O_RDWR : O_RDONLY);
+	keep = atomic_fetch_add(&inode->uses, 1) >= KEEP_AFTER_USES && fs->open_paths < fs->open_limit / 2 * 3;
+	fd = handle_open_data(&fs->parts, &inode->handle, inode->kept_fd, writes || keep ? O_RDWR : O_RDONLY);
 	if (fd < 0 && keep && !writes)
-		return handle_open_data(&fs->parts, &inode->handle, inode->path_fd, O_RDONLY);
+		return handle_open_data(&fs->parts, &inode->handle, inode->kept_fd, O_RDONLY);
 	if (fd < 0 || !keep)
 		return fd;
 	if (!adopt(fs, inode, fd)) {
 		// dup3() keeps the descriptor's number, so other threads that use it right now can go on.
-		if (dup3(fd, inode->path_fd, O_CLOEXEC) < 0)
+		if (dup3(fd, inode->kept_fd, O_CLOEXEC) < 0)
 			return fd;
 		close(fd);
 	}
 	atomic_store(&inode->is_open, true);
-	return inode->path_fd;
+	return inode->kept_fd;
 }
 
 void inode_put(struct inode *inode, int fd)
 {
-	if (fd >= 0 && fd != inode->path_fd)
+	if (fd >= 0 && fd != inode->kept_fd)
 		close(fd);
 }
 
@@ -233,7 +233,7 @@ void inode_keep_open_by(struct mirror *fs, struct inode *inode, int fd)
 
 void inode_keep_open(struct mirror *fs, struct inode *inode)
 {
-	int fd = inode->path_fd < 0 ? handle_open(&fs->parts, &inode->handle, O_PATH) : -1;
+	int fd = inode->kept_fd < 0 ? handle_open(&fs->parts, &inode->handle, O_PATH) : -1;
 
 	if (fd >= 0 && !adopt(fs, inode, fd))
 		close(fd);
@@ -265,7 +265,7 @@ int inodes_start(struct mirror *fs)
 	if (!fs->root)
 		return -ENOMEM;
 	fs->root->lookups = 1;
-	fs->root->path_fd = fs->root_fd;
+	fs->root->kept_fd = fs->root_fd;
 	return 0;
 }
 
@@ -274,8 +274,8 @@ void inodes_free(struct mirror *fs)
 	for (int i = 0; fs->table && i < INODE_BUCKETS; i++) {
 		for (struct inode *inode = fs->table[i], *next; inode; inode = next) {
 			next = inode->next;
-			if (inode->path_fd >= 0 && inode != fs->root)
-				close(inode->path_fd);
+			if (inode->kept_fd >= 0 && inode != fs->root)
+				close(inode->kept_fd);
 			free(inode->name);
 			extents_free(&inode->reported[0].extents);
 			extents_free(&inode->reported[1].extents);

@@ -9,7 +9,7 @@
 
 // Bytes of one read: two frames of a large write. They are still in the CPU's cache when they are written, and no part
 // of a third frame has to be moved.
-#define PIECE	   (2 * (WIRE_CHUNK + sizeof(struct frame)))
+#define READ_BYTES (2 * (WIRE_CHUNK + sizeof(struct frame)))
 #define ACK_EVERY  (1 << 20) // after so many applied bytes an ack is sent, even if no program waits
 #define FRAME_COST 4096	     // added to each frame's size for ACK_EVERY: small frames take time, too
 
@@ -148,13 +148,14 @@ static int take_in(struct receiver *receiver, struct intake *intake)
 
 	if (intake->start == intake->end) {
 		intake->start = intake->end = 0;
-	} else if (BUFFER - intake->start < sizeof(struct frame) + WIRE_PAYLOAD) {
+	} else if (INTAKE_BYTES - intake->start < sizeof(struct frame) + WIRE_PAYLOAD) {
 		memmove(intake->buffer, intake->buffer + intake->start, intake->end - intake->start);
 		intake->end -= intake->start;
 		intake->start = 0;
 	}
-	room = BUFFER - intake->end;
-	got = transport_receive(&receiver->transport, intake->buffer + intake->end, room < PIECE ? room : PIECE);
+	room = INTAKE_BYTES - intake->end;
+	got = transport_receive(&receiver->transport, intake->buffer + intake->end,
+				room < READ_BYTES ? room : READ_BYTES);
 	if (got == -EAGAIN)
 		return -EAGAIN;
 	if (got < 0)

@@ -88,7 +88,7 @@ static void bind_survivor(struct mirror *fs, struct inode *inode)
 {
 	struct stat st;
 
-	if (inode->path_fd < 0 || inode_stat(inode->path_fd, &st) || st.st_nlink)
+	if (inode->kept_fd < 0 || inode_stat(inode->kept_fd, &st) || st.st_nlink)
 		stream_bind(fs, inode);
 }
 

@@ -84,12 +84,12 @@ struct making { // of a new inode
 // A new inode was made here and cannot be sent. So this drops the peer, and the next resync sends the inode. If the
 // disk has failed, the peer is not dropped: it must stay in sync, so that it can take over. change_run() reports that
 // failure.
-static void drop_peer(struct mirror *fs, int code)
+static void drop_peer_unless_disk_failed(struct mirror *fs, int code)
 {
 	if (code == EIO)
 		return;
 	HOLD_LOCK(&fs->stream_lock);
-	peer_lost(fs, code, "a new file could not be sent to the peer, so the peer needs a resync");
+	drop_peer(fs, code, "a new file could not be sent to the peer, so the peer needs a resync");
 }
 
 static int make_inode(struct worker *worker, struct making *making, struct op *op)
@@ -109,7 +109,7 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 	else
 		error = look(fs, making->parent, making->dir, making->name, &making->st, &making->inode);
 	if (error) {
-		drop_peer(fs, -error);
+		drop_peer_unless_disk_failed(fs, -error);
 		return error;
 	}
 	op->entry = making->inode;

@@ -138,12 +138,12 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 	char why[160];
 
 	if (ack->magic != ACK_MAGIC || ack->sum != wire_ack_sum(fs->stream_id, ack) || ack->seq > fs->seq) {
-		peer_lost(fs, EPROTO, "the peer sent a damaged or invalid acknowledgement");
+		drop_peer(fs, EPROTO, "the peer sent a damaged or invalid acknowledgement");
 		return;
 	}
 	fs->heard_ns = steady_ns();
 	if (ack->kind != ACK_ALIVE)
-		fs->moved_ns = fs->heard_ns;
+		fs->progress_ns = fs->heard_ns;
 	switch (ack->kind) {
 	case ACK_APPLIED:
 		fs->full = false;
@@ -157,7 +157,7 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 		return;
 	default:
 		snprintf(why, sizeof(why), "the peer could not %s: %s", wire_op_text(ack->op), strerror(ack->code));
-		peer_lost(fs, ack->code, why);
+		drop_peer(fs, ack->code, why);
 	}
 }
 
@@ -175,7 +175,7 @@ static int read_acks(struct mirror *fs)
 	{
 		HOLD_LOCK(&fs->stream_lock);
 		if (got <= 0)
-			peer_lost(fs, got ? (int)-got : ECONNRESET, "the peer closed the connection");
+			drop_peer(fs, got ? (int)-got : ECONNRESET, "the peer closed the connection");
 		for (fs->ack_have += got > 0 ? (size_t)got : 0; fs->ack_have - at >= sizeof(struct ack);
 		     at += sizeof(struct ack)) {
 			struct ack ack;
@@ -226,7 +226,7 @@ static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint6
 // How long (ns) the peer's disk has been busy with its oldest unfinished operation.
 static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 {
-	uint64_t longest = silent_ns(fs->first, fs->moved_ns, now);
+	uint64_t longest = silent_ns(fs->first, fs->progress_ns, now);
 
 	for (const struct pending *each = fs->syncs; each; each = each->next)
 		if (now > each->sent_ns && now - each->sent_ns > longest)
@@ -250,15 +250,15 @@ static void watch_peer(struct mirror *fs)
 	if (fs->state != MIRROR_PAIRED)
 		return;
 	if (silent_ns(fs->first ? fs->first : fs->syncs, fs->heard_ns, now) > limit)
-		peer_lost(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
+		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
-		peer_lost(fs, ETIMEDOUT, full ? full : "the peer's disk has written nothing for too long");
+		drop_peer(fs, ETIMEDOUT, full ? full : "the peer's disk has written nothing for too long");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");
 	fs->stats.stalls += is_news;
 	fs->slow = is_slow;
-	if (fs->state == MIRROR_PAIRED && !fs->first && now - fs->said_ns > limit / 3) {
-		fs->said_ns = now;
+	if (fs->state == MIRROR_PAIRED && !fs->first && now - fs->pinged_ns > limit / 3) {
+		fs->pinged_ns = now;
 		stream_ping(fs);
 	}
 }

@@ -24,7 +24,7 @@ static int allocate(struct mirror *fs, const struct inode *inode, int fd, const 
 	error = -errno;
 	if ((error == -ENOSPC || error == -EDQUOT) && !inode->excluded) { // only a resync can find what was done
 		HOLD_LOCK(&fs->stream_lock);
-		peer_lost(fs, EIO, "this node's disk became full in the middle of an fallocate");
+		drop_peer(fs, EIO, "this node's disk became full in the middle of an fallocate");
 	}
 	return error;
 }

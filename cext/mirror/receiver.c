@@ -21,7 +21,7 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 	receiver.transport = (struct transport){config->fd, config->tls};
 	pthread_mutex_init(&receiver.send_lock, NULL);
 	transport_prepare(config->fd);
-	receiver.intake = (struct intake){.buffer = bulk_alloc(BUFFER)};
+	receiver.intake = (struct intake){.buffer = bulk_alloc(INTAKE_BYTES)};
 	if (receiver.intake.buffer)
 		error = inode_thread_start();
 	if (!error)

@@ -15,10 +15,10 @@
 #include "transport.h"
 #include "wire.h"
 
-#define FID_BUCKETS 65536
-#define HELPERS	    2
-#define BUFFER	    (320 << 10) // bytes: small enough to stay in the CPU's cache
-#define OPEN_FILES  65536	// at most, and at most half of the process's limit
+#define FID_BUCKETS  65536
+#define HELPERS	     2
+#define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
+#define OPEN_FILES   65536	 // at most, and at most half of the process's limit
 
 struct bound_inode { // an inode that the primary may name by its number `fid`
 	struct bound_inode *next;

@@ -22,7 +22,7 @@ void stream_drop_queue(struct mirror *fs)
 	fs->queue = NULL;
 }
 
-void peer_lost(struct mirror *fs, int code, const char *why)
+void drop_peer(struct mirror *fs, int code, const char *why)
 {
 	if (fs->state != MIRROR_PAIRED)
 		return;
@@ -60,7 +60,7 @@ static void queue_rest(struct mirror *fs, const struct iovec *parts, int count, 
 	char *at = queue_room(fs, total - sent);
 
 	if (!at) {
-		peer_lost(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
+		drop_peer(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
 		return;
 	}
 	for (int i = 0; i < count; i++) {
@@ -164,7 +164,7 @@ static void expect_ack(struct mirror *fs, const struct change *change, uint32_t 
 	struct pending *pending = waits ? &change->op->pending : malloc(sizeof(*pending));
 
 	if (!pending) {
-		peer_lost(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
+		drop_peer(fs, ENOMEM, "this node has no memory left for the changes that wait to be sent");
 		return;
 	}
 	*pending = (struct pending){.seq = fs->seq, .bytes = bytes};
@@ -269,11 +269,11 @@ static int payload_of(struct change *change, struct iovec parts[3])
 // Whether the peer can be told about this inode. If the inode lost its last name before the peer learned its fid, the
 // peer neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data
 // path does not know (unknown_names.c), this drops the peer, and a resync must send the change.
-static bool reachable(struct mirror *fs, struct inode *inode)
+static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode)
 {
 	stream_bind(fs, inode);
 	if (fs->state == MIRROR_PAIRED && !is_known(fs, inode) && handle_has_names(&fs->parts, &inode->handle))
-		peer_lost(fs, EBADSLT,
+		drop_peer(fs, EBADSLT,
 			  "a program changed a hard-linked file whose path the mirror does not know, so the peer needs "
 			  "a resync");
 	return fs->state == MIRROR_PAIRED && is_known(fs, inode);
@@ -284,10 +284,10 @@ static void send_change(struct mirror *fs, struct change *change)
 	struct iovec parts[3];
 	int count = payload_of(change, parts);
 
-	if (!reachable(fs, change->inode))
+	if (!bind_or_drop_peer(fs, change->inode))
 		return;
-	if (change->other && !change->makes && !reachable(fs, change->other)) {
-		peer_lost(fs, EBADSLT,
+	if (change->other && !change->makes && !bind_or_drop_peer(fs, change->other)) {
+		drop_peer(fs, EBADSLT,
 			  "a program used a file that the peer does not have for a link, rename or copy, so the peer "
 			  "needs a resync");
 		return;

@@ -54,7 +54,7 @@ static void lose(int fd)
 		exit(3);
 	unsigned int after = sum(first->data, 0, SIZE / 2) + sum(second->data, 0, SIZE / 2);
 
-	printf("%u %d %u %d\n", before, mapping_holds(first), after, mapping_holds(second));
+	printf("%u %d %u %d\n", before, mapping_is_intact(first), after, mapping_is_intact(second));
 	mapping_close(first);
 	mapping_close(second);
 }

@@ -37,7 +37,7 @@ static void fuzz_entries(struct reader *r)
 		static struct entry_message second;
 
 		entry.local.links = m.links;
-		put_entry(&again, &entry, m.kind, m.attempt, m.digest, m.version, m.target, &xattrs);
+		put_entry(&again, &entry, m.kind, m.attempt, m.digest, m.version, m.link_text, &xattrs);
 		struct reader back = {again.data, again.data + again.used, 0};
 
 		check(take_entry(&back, &second) == 0 && back.at == back.end && second.meta.size == m.meta.size);
