@@ -733,3 +733,25 @@ def test_the_log_forgets_when_both_records_have_a_tally_that_is_two_higher() -> 
 
 def test_the_log_does_not_wait_for_a_peer_whose_release_keeps_no_tally() -> None:
     assert _all_sent(_primary()).handle(0, DisksSynced(1, 7)) == [MayForget(1, 7)]
+
+
+# ---- a restored node ----
+
+AHEAD = replace(PEER, tally=2)
+GIVEN_UP = replace(AHEAD, generation=BLANK, history=(), consistent=False)
+
+
+@pytest.mark.parametrize("consistent", [True, False])
+def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent: bool) -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(AHEAD, consistent=consistent)))
+
+    for text in (_refusal(node.handle(0, Ordered(Promote()))), node.status().why):
+        assert text.index("restored") < text.index("--give-up") < text.index("--accept stale")
+        assert ("Promote node 2 instead" in text, "half-synced" in text) == (consistent, not consistent)
+
+    node.handle(0, PeerSaid(1, GIVEN_UP))
+    assert node.status().why == "nobody is primary"
+    claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+    assert BecomeTarget in _said(node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2)))))

@@ -47,11 +47,14 @@ def denied(state: MirrorState, register: Register) -> Refused:
 
 def restored(state: MirrorState) -> Refused:
     """This node was restored from a snapshot, and the peer was not."""
-    peer = state.peer_name
+    peer, theirs = state.peer_name, state.peer_hello
+    step = f"Promote {peer} instead"
+    if theirs is not None and not theirs.consistent:
+        step = f"The copy of {peer} is newer, but half-synced: `promote` there says how to keep it"
     return Refused(
         "promote",
         f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
-        f"Promote {peer} instead; only to go back to that moment",
+        f"{step}. Only to go back to that moment, first run {GIVE_UP} there, then promote this node",
         Accept.STALE.word,
     )
 

@@ -22,7 +22,7 @@ from farmd.mirror.protocol.commands import (
     SendToPeer,
     SetGate,
 )
-from farmd.mirror.protocol.generation import Cause, HistoryEntry, extended
+from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.orders import Accept, Demote, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord
@@ -196,9 +196,9 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """The connected peer has a consistent copy, and its tally shows that this node was set back in time."""
+        """The connected peer has a copy, even a half-synced one, and its tally shows that this node was set back."""
         theirs = self.peer_hello
-        return theirs is not None and theirs.consistent and self.hello().is_restored(theirs)
+        return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
 
     @property
     def peer_name(self) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import History
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import GIVE_UP
+from farmd.mirror.protocol.refusals import GIVE_UP, restored
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -73,7 +73,8 @@ def _why(state: MirrorState) -> str:
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
     if state.is_restored:
-        return f"this copy was restored to an earlier moment; promote {peer}, which has newer data"
+        refusal = restored(state)
+        return f"{refusal.cause}. {refusal.next_step}"
     return "nobody is primary"
 
 
