@@ -250,6 +250,7 @@ class MirrorCore:
                     # `TargetReady` or `Consistent` instead, and keeps the deadline.
                     state.peer_due_ns = FAR_NS
                 self._act_on_peer(now_ns)
+                execution.on_hello(state)
             case BecomeTarget():
                 claims.drop_outdated_claim(state)
                 if self._handshake() is HandshakeResult.TARGET:

@@ -47,6 +47,19 @@ def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
         claims.claim_register(state, now_ns, ClaimReason.START)
 
 
+def on_hello(state: MirrorState) -> None:
+    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node was restored.
+
+    The claim stays open, as after a restart: the arbiter may have granted it.
+    """
+    order = state.promotion
+    if order is None or state.phase is not MirrorPhase.CLAIMING:
+        return
+    if order.accept < Accept.STALE and state.record.consistent and state.is_restored:
+        state.phase, state.promotion = MirrorPhase.WAITING, None
+        state.refuse(order, refusals.restored(state))
+
+
 def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     record, theirs = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:
