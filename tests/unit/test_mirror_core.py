@@ -771,3 +771,18 @@ def test_a_promotion_is_checked_again_when_the_peer_shows_the_restore(accept: Ac
         promoted = Generation(3, 33)
         node.handle(0, PeerSaid(1, replace(AHEAD, generation=promoted, history=(_era(G1), _era(promoted)), primary=True)))
         assert TargetReady in _said(node.handle(0, PeerSaid(1, BecomeTarget(promoted, Plan.COMPARE, Generation(0, 5)))))
+
+
+def test_a_new_data_path_may_not_forget_by_the_number_of_the_old_one() -> None:
+    node = _synced()
+    node.handle(0, PeerSaid(1, replace(PEER, tally=0)))
+    node.handle(0, DisksSynced(1, 7))
+    for event in (Ordered(Demote()), ServingEnded(), CheckpointEnded(1)):
+        node.handle(0, event)
+    claim = _claim(node.handle(0, Ordered(Promote())))
+    commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 3))))
+    for tally in (1, 2):
+        commands += node.handle(0, PeerSaid(1, replace(PEER, tally=tally)))
+
+    assert StartServing in _kinds(commands)
+    assert MayForget not in _kinds(commands)
