@@ -37,12 +37,21 @@ from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
-from farmd.mirror.protocol.commands import ClaimRegister, Command, Disconnect, MarkEverything, ReadRegister, SendToPeer
+from farmd.mirror.protocol.commands import (
+    ClaimRegister,
+    Command,
+    Disconnect,
+    MarkEverything,
+    OrderDone,
+    ReadRegister,
+    SendToPeer,
+    StartServing,
+)
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
-from farmd.mirror.protocol.orders import Promote
+from farmd.mirror.protocol.orders import GiveUp, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import PassMode
@@ -430,3 +439,17 @@ def test_the_owner_hears_that_a_child_is_gone_before_an_order_to_it_fails() -> N
             await child.end()
 
     asyncio.run(scene())
+
+
+def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    error = KernelError("the mount", "it failed", "See the log")
+    monkeypatch.setattr(PrimarySide, "mount", AsyncMock(side_effect=error))
+
+    async def check() -> None:
+        agent, orders = _agent(tmp_path), (Promote(), GiveUp(), Stop())
+        answers = asyncio.gather(*(agent.order(order, 30) for order in orders), return_exceptions=True)
+        await asyncio.sleep(0)
+        await agent._carry_out_all([StartServing(), *map(OrderDone, orders)])
+        assert await answers == [error, None, None]
+
+    asyncio.run(check())

@@ -49,7 +49,7 @@ from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.orders import Order
+from farmd.mirror.protocol.orders import Order, Promote
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
@@ -386,7 +386,9 @@ class Agent:
         return TimedOut("promote", cause, f"{silence.next_step}. This node is primary as soon as it answers")
 
     def _answer_order(self, command: do.OrderDone | do.OrderRefused) -> None:
-        order, error = command.order, command.error if isinstance(command, do.OrderRefused) else self._mount_error
+        order = command.order
+        mount_error = self._mount_error if isinstance(order, Promote) else None
+        error = command.error if isinstance(command, do.OrderRefused) else mount_error
         self.promotion_times.end(order, error)
         answer = self._orders.get(id(order))
         if answer is None or answer.done():
