@@ -43,6 +43,7 @@ from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
+    CopyTouched,
     DiskFailed,
     DiskSpace,
     DisksSynced,
@@ -786,3 +787,16 @@ def test_a_new_data_path_may_not_forget_by_the_number_of_the_old_one() -> None:
 
     assert StartServing in _kinds(commands)
     assert MayForget not in _kinds(commands)
+
+
+def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    for message in (replace(PEER, primary=True), BecomeTarget(G1, Plan.LOG, G1), Done(G1, PEER.history)):
+        node.handle(0, PeerSaid(1, message))
+    for event in (Flushed(1), CopyTouched("/srv/db"), PeerLost(1)):
+        node.handle(0, event)
+
+    for each in (node, _node(node.record)):  # the second: after a restart
+        assert "uncovered" in each.status().why
+        assert "uncovered" in _refusal(each.handle(0, Ordered(Promote())))

@@ -76,7 +76,7 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     return Refused(
         "promote",
-        f"this copy is half-synced: {state.why_half_synced}, so its files are a mixture of old and new{kept}",
+        f"this copy is half-synced: {state.why_half_synced}, so its files may be a mixture of old and new{kept}",
         f"Start {state.peer_name} and let the resync end; only if it is lost for good",
         (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
     )

@@ -207,8 +207,10 @@ class MirrorState:
 
     @property
     def why_half_synced(self) -> str:
-        """What made this copy a mixture of old and new files."""
-        return "its disk failed a write" if self.disk_failed else f"a resync from {self.peer_name} was interrupted"
+        """Why this copy is not to be trusted. The record does not tell an interrupted resync from an uncovered copy."""
+        if self.disk_failed:
+            return "its disk failed a write"
+        return f"a resync from {self.peer_name} was interrupted, or the directory was uncovered"
 
     def persist(self, **changes: Any) -> None:
         """Change the record. The agent makes it durable before it carries out any later command."""
