@@ -50,7 +50,7 @@ def restored(state: MirrorState) -> Refused:
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
     if theirs is not None and not theirs.consistent:
-        step = f"The copy of {peer} is newer, but half-synced: `promote` there says how to keep it"
+        step = f"The copy of {peer} is newer, but half-synced. To keep it, stop this node and run `promote` there"
     return Refused(
         "promote",
         f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
