@@ -755,7 +755,9 @@ def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent:
     node.handle(0, PeerSaid(1, GIVEN_UP))
     assert node.status().why == "nobody is primary"
     claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
-    assert BecomeTarget in _said(node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2)))))
+    assert BecomeTarget in _said(
+        node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
+    )
 
 
 @pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.STALE])
@@ -770,7 +772,9 @@ def test_a_promotion_is_checked_again_when_the_peer_shows_the_restore(accept: Ac
     if accept is Accept.NOTHING:
         assert "restored" in _refusal(commands)
         promoted = Generation(3, 33)
-        node.handle(0, PeerSaid(1, replace(AHEAD, generation=promoted, history=(_era(G1), _era(promoted)), primary=True)))
+        node.handle(
+            0, PeerSaid(1, replace(AHEAD, generation=promoted, history=(_era(G1), _era(promoted)), primary=True))
+        )
         assert TargetReady in _said(node.handle(0, PeerSaid(1, BecomeTarget(promoted, Plan.COMPARE, Generation(0, 5)))))
 
 
