@@ -51,7 +51,7 @@ from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
-from farmd.mirror.protocol.orders import GiveUp, Promote, Stop
+from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import PassMode
@@ -446,7 +446,7 @@ def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monk
     monkeypatch.setattr(PrimarySide, "mount", AsyncMock(side_effect=error))
 
     async def check() -> None:
-        agent, orders = _agent(tmp_path), (Promote(), GiveUp(), Stop())
+        agent, orders = _agent(tmp_path), list[Order]((Promote(), GiveUp(), Stop()))
         answers = asyncio.gather(*(agent.order(order, 30) for order in orders), return_exceptions=True)
         await asyncio.sleep(0)
         await agent._carry_out_all([StartServing(), *map(OrderDone, orders)])
