@@ -556,7 +556,7 @@ def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_pro
     assert "node 2 is primary and goes on without this copy" in node.status().why
     node.handle(0, PeerLost(1))
 
-    assert "may have served without this node" in _refusal(node.handle(0, Ordered(Promote())))
+    assert "this copy is stale" in _refusal(node.handle(0, Ordered(Promote())))
 
 
 def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed() -> None:
@@ -753,7 +753,7 @@ def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent:
         assert ("Promote node 2 instead" in text, "half-synced" in text) == (consistent, not consistent)
 
     node.handle(0, PeerSaid(1, GIVEN_UP))
-    assert node.status().why == "nobody is primary"
+    assert node.status().why == "nobody is primary; promote this node"
     claim = _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
     assert BecomeTarget in _said(
         node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
@@ -804,3 +804,23 @@ def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
     for each in (node, _node(node.record)):  # the second: after a restart
         assert "uncovered" in each.status().why
         assert "uncovered" in _refusal(each.handle(0, Ordered(Promote())))
+
+
+@pytest.mark.parametrize("newer", [AHEAD, replace(PEER, generation=G2, history=(_era(G1), _era(G2)))])
+def test_a_node_that_has_seen_a_newer_copy_still_refuses_when_that_has_gone(newer: Hello) -> None:
+    node = _node(settings=replace(SETTINGS, by_operator=True))
+    for event in (PeerConnected(1), PeerSaid(1, PEER), PeerSaid(1, newer)):
+        node.handle(0, event)
+    assert "promote node 2" in node.status().why.lower()
+
+    node.handle(0, PeerLost(1))
+    assert "this copy is stale" in node.status().why
+    assert "Start node 2" in _refusal(node.handle(0, Ordered(Promote())))
+    assert _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
+
+
+def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
+    node = _node(settings=replace(SETTINGS, by_operator=True))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, GIVEN_UP))
+    assert "Its files may be the newer ones" in _refusal(node.handle(0, Ordered(Promote())))

@@ -222,6 +222,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **skipped)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
     state.tally_goal = None  # An earlier data path waited for that. The new one numbers its syncs anew.
+    state.earlier_hello = None
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())
     state.publish(MirrorEventType.PRIMARY, "this node is primary", generation=str(claim.new), cause=str(cause))

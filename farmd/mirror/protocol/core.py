@@ -41,8 +41,8 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
    generation. The temporary generation is a base, too, because the log then says that everything may differ.
 10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
     tally is two or more behind is new, or was restored from a snapshot. It overwrites no consistent copy, and its
-    resync compares everything. While a peer with a copy is connected, a restored node refuses a promotion without
-    `--accept stale`. If it is promoted nevertheless, or while the peer is away, it overwrites a half-synced copy. With
+    resync compares everything. A restored node that has met a peer with a copy refuses a promotion without
+    `--accept stale`. If it is promoted nevertheless, or before they have met, it overwrites a half-synced copy. With
     a consistent copy that is a split brain (rule 7).
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
@@ -238,7 +238,7 @@ class MirrorCore:
         match message:
             case Hello():
                 resigning.on_hello(state, message)
-                state.peer_hello = message
+                state.peer_hello = state.earlier_hello = message
                 tally.on_hello(state, message)
                 if message.generation == state.record.generation:
                     state.missed_no_writes = True

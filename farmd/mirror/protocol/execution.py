@@ -7,7 +7,7 @@ from farmd.base.errors import Refused
 from farmd.mirror.protocol import claims, refusals, resigning, source
 from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
-from farmd.mirror.protocol.generation import BLANK, knows
+from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop, VerifyOrder
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -98,8 +98,8 @@ def _refusal_by_own_register(state: MirrorState) -> Refused | None:
     That arbiter's register is this node's own. It does not show what the peer did meanwhile.
     """
     record, theirs = state.record, state.peer_hello
-    if theirs is not None and theirs.consistent and knows(theirs.history[:-1], record.generation):
-        return refusals.denied(state, Register(theirs.generation, theirs.node))
+    if (newer := state.newer_peer) is not None:
+        return refusals.denied(state, Register(newer.generation, newer.node))
     peer_has_copy = theirs is not None and theirs.generation != BLANK
     if state.missed_no_writes or record.peer_stale or peer_has_copy:
         return None

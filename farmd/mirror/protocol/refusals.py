@@ -34,6 +34,8 @@ def denied(state: MirrorState, register: Register) -> Refused:
     peer, theirs = state.peer_name, state.peer_hello
     if theirs is not None and theirs.generation == BLANK:
         step = f"{peer} has no copy any more. If that copy was given up, or is lost for good"
+    elif theirs is not None:
+        step = f"Promote {peer} instead; only if its copy is not to count"
     else:
         step = f"Start {peer} instead; only if it is lost for good"
     return Refused(
@@ -49,12 +51,15 @@ def restored(state: MirrorState) -> Refused:
     """This node was restored from a snapshot, and the peer was not."""
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
+    back = f"Only to go back to that moment, first run {GIVE_UP} there, then promote this node"
+    if theirs is None:
+        step, back = f"Start {peer}, and promote it", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
         step = f"The copy of {peer} is newer, but half-synced. To keep it, stop this node and run `promote` there"
     return Refused(
         "promote",
         f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
-        f"{step}. Only to go back to that moment, first run {GIVE_UP} there, then promote this node",
+        f"{step}. {back}",
         Accept.STALE.word,
     )
 
@@ -62,6 +67,13 @@ def restored(state: MirrorState) -> Refused:
 def out_of_touch(state: MirrorState) -> Refused:
     """The peer may have been primary while this node was down."""
     peer = state.peer_name
+    if state.peer_hello is not None:
+        return Refused(
+            "promote",
+            f"{peer} may have served without this node, and was then set up anew. Its files may be the newer ones",
+            f"To keep them, run {GIVE_UP} here, and promote {peer} with --accept first; to overwrite them",
+            Accept.STALE.word,
+        )
     return Refused(
         "promote",
         f"{peer} may have served without this node, and has not been heard since. What it acknowledged then would be "
@@ -87,7 +99,7 @@ def blank(state: MirrorState) -> Refused:
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
         return Refused(
             "promote",
-            "nobody has said yet which server has the right files: both copies are new",
+            "nobody has said yet which server has the right files: both copies are new, or were given up",
             "Promote the server with the right files, which the other server then copies",
             Accept.FIRST.word,
         )

@@ -22,7 +22,7 @@ from farmd.mirror.protocol.commands import (
     SendToPeer,
     SetGate,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended
+from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.orders import Accept, Demote, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord
@@ -141,6 +141,11 @@ class MirrorState:
     """The highest such number so far."""
     peer_hello: Hello | None = None
     """The peer's last `Hello` over this connection."""
+    earlier_hello: Hello | None = None
+    """The peer's last `Hello` over any connection since this node last became primary.
+
+    A node that has seen a newer copy must still refuse a promotion when that copy's server has gone.
+    """
     sent_hello: Hello | None = None
     """This node's last `Hello` over this connection."""
     split_brain: bool = False
@@ -196,9 +201,16 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """The connected peer has a copy, even a half-synced one, and its tally shows that this node was set back."""
-        theirs = self.peer_hello
+        """The peer has a copy, even a half-synced one, and its tally shows that this node was set back."""
+        theirs = self.peer_hello or self.earlier_hello
         return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
+
+    @property
+    def newer_peer(self) -> Hello | None:
+        """The peer's last `Hello`, if it showed a consistent copy with a later generation of this node's data."""
+        theirs = self.peer_hello or self.earlier_hello
+        is_newer = theirs is not None and theirs.consistent and knows(theirs.history[:-1], self.record.generation)
+        return theirs if is_newer else None
 
     @property
     def peer_name(self) -> str:

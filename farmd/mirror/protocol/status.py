@@ -6,7 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.generation import History
+from farmd.mirror.protocol.generation import History, Relation
+from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import GIVE_UP, restored
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
@@ -68,6 +69,8 @@ def _why(state: MirrorState) -> str:
         return f"{state.why_half_synced}; promote {peer}"
     if not state.record.consistent:
         return "this copy holds nothing of the mirror yet"
+    if state.session is None and (state.newer_peer or state.is_restored):
+        return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs"
     if state.session is None:
         return f"not known: {peer} is not connected; this copy is consistent, but may be old"
     if state.peer_hello is not None and state.peer_hello.primary:
@@ -75,7 +78,17 @@ def _why(state: MirrorState) -> str:
     if state.is_restored:
         refusal = restored(state)
         return f"{refusal.cause}. {refusal.next_step}"
-    return "nobody is primary"
+    return f"nobody is primary; {_whom_to_promote(state)}"
+
+
+def _whom_to_promote(state: MirrorState) -> str:
+    peer, theirs = state.peer_name, state.peer_hello
+    if state.newer_peer:
+        return f"this copy is stale: promote {peer}"
+    if theirs is None:
+        return f"{peer} has not answered yet"
+    is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
+    return "promote either node" if is_equal else "promote this node"
 
 
 def _why_primary(state: MirrorState) -> str:
