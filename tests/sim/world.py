@@ -30,7 +30,7 @@ from farmd.cluster.protocol.handover import Handover
 from farmd.cluster.protocol.messages import ClusterMessage
 from farmd.cluster.protocol.requests import Request, SetWeight
 from farmd.cluster.protocol.serving import vouch
-from farmd.cluster.protocol.settings import Settings
+from farmd.cluster.protocol.settings import FAR_NS, Settings
 from farmd.config.farmconfig import Profile, Timing
 from farmd.model.buckets import BUCKETS
 from farmd.model.hindrance import Hindrance
@@ -323,7 +323,7 @@ class World:
         """Whether a node reaches the gateway: from now on if that `lasts`, otherwise now."""
         if (node := self._running(name)) is not None:
             now_ns = self._local(name)
-            self._execute(self.hosts[name], node.gateway(now_ns, reachable, None if lasts else now_ns))
+            self._execute(self.hosts[name], node.gateway(now_ns, reachable, FAR_NS if lasts else now_ns))
 
     def service(self, name: NodeId, usable: bool) -> None:
         """Whether clients can reach a node; its peers still hear it."""

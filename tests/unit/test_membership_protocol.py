@@ -59,6 +59,18 @@ def test_a_node_that_leaves_while_its_only_peer_is_silent_does_not_spin() -> Non
         node.tick(now_ns := node.next_wakeup_ns())
 
 
+def test_a_flood_keeps_a_node_from_serving_alone_only_if_it_was_away() -> None:
+    two = frozenset({N0, N1})
+    node = Node(
+        Settings(N0, Role.NODE, two, two, frozenset(), WEIGHTS, TIMING, Profile.AVAILABLE, groups=("g",)), BOOTS[N0], 0
+    )
+    for phase, (is_flooded, serves) in enumerate(((True, False), (False, True), (True, True))):
+        for now_ns in range(phase * 10_000 * MS, (phase + 1) * 10_000 * MS, 100 * MS):
+            node.gateway(now_ns, True, now_ns, is_flooded)
+            node.tick(now_ns)
+        assert (node.status(now_ns).deadline_ns > now_ns) == serves
+
+
 class TestHeartbeat:
     """Rule 1."""
 

@@ -115,6 +115,22 @@ def test_a_reload_with_the_same_keys_leaves_the_filter_of_a_flood_as_it_is() -> 
     assert dropped(b.open(a.seal(Fetch())[0], 0)) is DropReason.FORGED
 
 
+def test_a_flood_does_not_shut_out_a_peer_that_begins_to_use_the_next_key() -> None:
+    a, b = channel(A, 11), channel(B, 22)
+    meet(b, a)
+    admitted = b.expected()
+    a.rekey(replace(RING, active=2))
+    assert HEADER.unpack_from(a.seal(Fetch())[0])[-1] in admitted
+
+
+def test_replays_do_not_drive_a_node_past_the_numbers_that_a_flooded_peer_admits() -> None:
+    a, b, old = channel(A, 11), channel(B, 22), channel(C, 33)
+    meet(a, b)
+    for at_ms in range(100):
+        assert dropped(b.open(old.seal(Fetch())[0], at_ms * 1_000_000)) is DropReason.NEW_BOOT
+    assert HEADER.unpack_from(b.seal(Fetch())[0])[-1] in a.expected()
+
+
 def test_one_datagram_serves_several_peers() -> None:
     a, b, c = channel(A, 11), channel(B, 22), channel(C, 33)
     meet(b, a)

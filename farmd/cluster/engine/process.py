@@ -315,8 +315,7 @@ class Engine:
             case "silent" if self._listeners is not None:
                 self._listeners.examine(arguments["rules"])
             case "unwritten":
-                roll = self._node.config_status.unwritten
-                return {"roll": None if roll is None else roll_text(roll)}
+                return {"roll": None if (roll := self._node.config_status.unwritten) is None else roll_text(roll)}
             case "written":
                 self._execute(self._node.remembered(now, read_roll(arguments["roll"])))
             case "withdraw":
@@ -329,7 +328,8 @@ class Engine:
                     self._execute(self._node.vote(now, arguments["until_ns"]))
                 return {"wanted": self._wants_vote, "boot": self._boot}
             case "gateway":
-                self._execute(self._node.gateway(now, arguments["reachable"], arguments.get("asked_ns")))
+                is_flooded = self._receiver.is_besieged(now)
+                self._execute(self._node.gateway(now, arguments["reachable"], arguments["asked_ns"], is_flooded))
             case "host":
                 self._service.host_serves = arguments["serves"]
                 self._wake()

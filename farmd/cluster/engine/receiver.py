@@ -152,6 +152,10 @@ class Receiver:
                 self._transport.admit(numbers)
         self._siege = asyncio.get_running_loop().call_later(_NUMBERS_S, self._hold_out)
 
+    def is_besieged(self, now_ns: int) -> bool:
+        """Whether a siege goes on, or has only paused. A living peer that was away may not be heard then."""
+        return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
+
     def warnings(self, peers: Iterable[PeerStatus] = ()) -> tuple[str, ...]:
         """What the administrator has to mend."""
         now_ns = boot_ns()

@@ -37,10 +37,10 @@ from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from farmd.cluster.engine.cipher import STEP_BYTES, SenderCipher, next_numbers
 from farmd.cluster.protocol.binary import WireError
 from farmd.cluster.protocol.messages import ClusterMessage, decode, encode
 from farmd.config.keyring import KeyRing
@@ -60,14 +60,10 @@ _MOST_CHALLENGES = 64
 """For one node at a time: an attacker who recorded its earlier incarnations may replay them all."""
 _MOST_COPIES = 8
 """A datagram comes once by each network. A new incarnation is challenged on every one of them."""
-_STEP_BYTES = 3
-_LATE = 64 << 8 * _STEP_BYTES - 1
+_LATE = 64 << 8 * STEP_BYTES - 1
 """64 steps of average size. A datagram that far behind is neither merely late nor a copy from a second network."""
+_RESEAL_NS = 40_000_000
 _TELL_NS = 1_000_000_000
-_AHEAD, _AHEAD_OF_ALL = 32, 256
-"""How many next sequence numbers are expected of one incarnation, and of all members together. Several are needed,
-because some datagrams go to other nodes or get lost. The same limits apply to challenged incarnations.
-"""
 
 
 class Frame(IntEnum):
@@ -130,45 +126,6 @@ class Dropped:
     reply: bytes | None = None
 
 
-class _Cipher:
-    """The keys of one sender's one incarnation."""
-
-    def __init__(self, keys: bytes) -> None:
-        self.aead = AESGCM(keys[:32])
-        self._steps = keys[32:]
-        self.seq = 0
-        """The highest number that was received under these keys. Pieces count only when all of them have come."""
-        self.copies = 0
-        """How often that came."""
-        self._pieces: dict[int, bytes] = {}
-        self._pieces_seq = 0
-
-    def has_had(self, seq: int, datagram: bytes) -> bool:
-        """Whether this piece of the message `seq` has come before, or a piece of a later message has."""
-        number, _ = _PIECE.unpack_from(datagram, HEADER.size)
-        return seq < self._pieces_seq or (seq == self._pieces_seq and number in self._pieces)
-
-    def join(self, seq: int, number: int, count: int, piece: bytes) -> bytes:
-        """Keep a piece of the message `seq`. Returns the message if it is complete now, else b"".
-
-        Only one message is joined at a time: a piece of a later message ends an incomplete one.
-        """
-        if seq < self._pieces_seq:
-            return b""
-        if seq > self._pieces_seq:
-            self._pieces, self._pieces_seq = {}, seq
-        self._pieces[number] = piece
-        if len(self._pieces) < count:
-            return b""
-        pieces, self._pieces = self._pieces, {}
-        return b"".join(pieces[number] for number in sorted(pieces))
-
-    def after(self, seq: int) -> int:
-        """The sequence number that follows `seq`."""
-        step = hashlib.blake2b(seq.to_bytes(8), digest_size=_STEP_BYTES, key=self._steps).digest()
-        return seq + 1 + int.from_bytes(step)
-
-
 @dataclass(slots=True)
 class _Session:
     boot: BootId
@@ -177,10 +134,12 @@ class _Session:
     """When the sender was told last that it is behind."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Challenge:
     nonce: int
     until_ns: int
+    datagram: bytes = b""
+    sealed_ns: int = 0
 
 
 def cluster_id(farm: str) -> int:
@@ -217,7 +176,7 @@ class Channel:
         self._nonce = nonce
         self._seq = 0
         self._sealer = self._derive(ring.active, me, boot)
-        self._ciphers: dict[tuple[int, NodeId, BootId], _Cipher] = {}
+        self._ciphers: dict[tuple[int, NodeId, BootId], SenderCipher] = {}
         self._sessions: dict[NodeId, _Session] = {}
         self._challenges: dict[NodeId, dict[BootId, _Challenge]] = {}
         self.counters: Counter[DropReason] = Counter()
@@ -228,18 +187,18 @@ class Channel:
 
     def expected(self) -> set[int]:
         """The sequence numbers that may come next from senders that have proved that they know a key."""
-        members = {(node, session.boot) for node, session in self._sessions.items()}
-        new = {(node, boot) for node, challenges in self._challenges.items() for boot in challenges} - members
-        return self._next_of(members) | self._next_of(new)
-
-    def _next_of(self, incarnations: set[tuple[NodeId, BootId]]) -> set[int]:
-        ciphers = [cipher for (_, node, boot), cipher in self._ciphers.items() if (node, boot) in incarnations]
-        found = set()
-        for cipher in ciphers:
-            seq = cipher.seq
-            for _ in range(min(_AHEAD, _AHEAD_OF_ALL // len(ciphers))):
-                found.add(seq := cipher.after(seq))
-        return found
+        members = []
+        for node, session in self._sessions.items():
+            for number in self._ring.keys:  # A member may begin to seal with another key of the ring at any time.
+                if (name := (number, node, session.boot)) not in self._ciphers:
+                    self._ciphers[name] = self._derive(*name)
+                members.append((self._ciphers[name], session.seq))
+        new = [
+            (cipher, cipher.seq)
+            for (_, node, boot), cipher in self._ciphers.items()
+            if boot in self._challenges.get(node, ())
+        ]
+        return next_numbers(members) | next_numbers(new)
 
     def rekey(self, ring: KeyRing) -> None:
         """Go on with other keys. Sessions and sequence numbers stay, since every key makes nonces new."""
@@ -298,7 +257,7 @@ class Channel:
         if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
         is_astray = sender == self._me or (at_source is not None and sender not in at_source)
-        if frame == Frame.PIECE and (is_astray or (known and known.has_had(seq, datagram))):
+        if frame == Frame.PIECE and (is_astray or (known and known.has_had(seq, _piece_number(datagram)))):
             return Dropped(DropReason.DUPLICATE)
         body = self._decrypt(key_id, sender, boot, seq, datagram)
         if body is None:
@@ -337,7 +296,12 @@ class Channel:
             if len(known) >= _MOST_CHALLENGES:
                 del known[next(iter(known))]
             known[boot] = _Challenge(self._nonce(), now_ns + CHALLENGE_LIFE_NS)
-        return self._seal(Frame.CHALLENGE, _CHALLENGE.pack(sender, boot, known[boot].nonce))
+        challenge = known[boot]
+        # Each sealing uses a number up. Replays must not drive this node past the numbers that flooded peers admit.
+        if not challenge.datagram or now_ns - challenge.sealed_ns >= _RESEAL_NS:
+            challenge.datagram = self._seal(Frame.CHALLENGE, _CHALLENGE.pack(sender, boot, challenge.nonce))
+            challenge.sealed_ns = now_ns
+        return challenge.datagram
 
     def _answer(self, body: bytes) -> Dropped:
         """Return the nonce if it is meant for this very incarnation."""
@@ -399,11 +363,15 @@ class Channel:
         cipher.seq = max(cipher.seq, seq)
         return body
 
-    def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> _Cipher:
+    def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
         info = b"farmd" + struct.pack(">IH", self._cluster, sender)
         derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)
-        return _Cipher(derived.derive(self._ring.keys[key_id]))
+        return SenderCipher(derived.derive(self._ring.keys[key_id]))
 
 
 def _gcm_nonce(seq: int, piece: int) -> bytes:
     return struct.pack(">IQ", piece, seq)
+
+
+def _piece_number(datagram: bytes) -> int:
+    return int(_PIECE.unpack_from(datagram, HEADER.size)[0])

@@ -22,6 +22,8 @@ from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
 
 _SHUT_OUT_NS = 3_000_000_000
 """A node that serves alone keeps its vote if clients cannot reach it for less than this time."""
+_AWAY_NS = 2_000_000_000
+"""A node that has had no lease for this long was away: it has started, or its cable was out."""
 _OLD_WORD_NS = 2_000_000_000
 """A node that has lost its peer waits this much longer for a new answer of the gateway. farmd asks, and may be away."""
 
@@ -62,8 +64,15 @@ def next_ns(state: State) -> int:
     return lost_ns(state) if (state.gateway or state.vote_until_ns) and not state.leaving else FAR_NS
 
 
-def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int) -> None:
-    """Whether the gateway has answered the question of `asked_ns`."""
+def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, is_flooded: bool) -> None:
+    """Whether the gateway has answered the question of `asked_ns`.
+
+    `is_flooded`: a flood of forged datagrams makes this node deaf to a peer that it has not heard lately. If this node
+    was away, its peer's silence then proves nothing, and it must not begin to serve alone.
+    """
+    if state.lease.deadline_ns > now_ns:
+        state.seen_leased_ns = now_ns
+    reachable = reachable and not (is_flooded and now_ns - state.seen_leased_ns > _AWAY_NS)
     if reachable and not state.gateway:
         state.gateway_since_ns = now_ns
     state.gateway, state.gateway_asked_ns = reachable, asked_ns

@@ -253,9 +253,9 @@ class Node:
         self._state.established, self._state.held = established, held
         self._state.counted = True
 
-    def gateway(self, now_ns: int, reachable: bool, asked_ns: int | None = None) -> list[Command]:
-        """Profile `available`: whether the gateway answered the question of `asked_ns`. None: the answer never ages."""
-        alone.reach_gateway(self._state, now_ns, reachable, FAR_NS if asked_ns is None else asked_ns)
+    def gateway(self, now_ns: int, reachable: bool, asked_ns: int = FAR_NS, is_flooded: bool = False) -> list[Command]:
+        """Profile `available`: see `alone.reach_gateway`. Without `asked_ns` the answer never ages."""
+        alone.reach_gateway(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
         return self.tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int) -> list[Command]:

@@ -146,6 +146,8 @@ class State:
     """The groups of which another node can serve more rules, as the filter was told last."""
     alone: bool = False
     gateway: bool = False
+    seen_leased_ns: int = NEVER_NS
+    """When farmd last reported on the gateway while this node had a lease."""
     gateway_since_ns: int = NEVER_NS
     """Since when the gateway has answered without a break."""
     gateway_asked_ns: int = FAR_NS
