@@ -33,6 +33,11 @@ def vips(config: FarmConfig, links: Sequence[InterfaceFacts]) -> list[VipFacts]:
     return [VipFacts(vip, holders.get(vip, ()), tuple(sorted(claimed[vip]))) for vip in config.vips]
 
 
+def gateway_answers(config: FarmConfig, address: Address, link: InterfaceFacts) -> bool:
+    """Whether the gateway at `address` answers the question that farmd asks. Raises KernelError."""
+    return asyncio.run(gateway.reachable(address, link, _PEER_TIMEOUT_S, config.me.addresses[0], config.shared_mac))
+
+
 def ports(config: ClusterConfig) -> list[PortFacts]:
     """Whether the membership port is free on each of this member's addresses."""
     found = []

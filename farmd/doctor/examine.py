@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.errors import FarmError, Refused
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig
+from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig, Profile
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
@@ -39,6 +39,7 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
     yield farm.key_file(ask_farm.key_file(config.key_file))
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
+    yield from _guarded("gateway", lambda: _gateway(config))
 
 
 def bare() -> Iterator[Finding]:
@@ -116,6 +117,12 @@ def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool)
     for facts in ask_farm.vips(config, links):
         yield farm.vip_place(facts, attached)
         yield farm.vip_conflict(facts)
+
+
+def _gateway(config: FarmConfig) -> Iterator[Finding]:
+    if config.profile is Profile.AVAILABLE and config.gateway is not None:
+        for each in _interfaces(config)[0][:1]:  # farmd asks on the first.
+            yield farm.gateway(config.gateway, each.name, ask_farm.gateway_answers(config, config.gateway, each))
 
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Finding]]:

@@ -9,6 +9,7 @@ import os
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, ok, warn
 from farmd.model.answers import MirrorData
+from farmd.model.rules import Address
 
 _WELL = ("up", "draining", "drained")
 _ON_ITS_WAY = ("joining", "left")
@@ -63,6 +64,17 @@ def vip_conflict(facts: VipFacts) -> Finding:
             f"Find it by its MAC in the switch's address table, and remove {facts.address} from it",
         )
     return ok("vip-conflict", f"no other host has {facts.address}")
+
+
+def gateway(address: Address, interface: str, answers: bool) -> Finding:
+    """In profile `available` a node goes on without its peer only if the gateway answers."""
+    if answers:
+        return ok("gateway", f"{address} answers on {interface}")
+    return warn(
+        "gateway",
+        f"{address} does not answer on {interface}: if the other server fails, this one stops serving, too",
+        "Check `gateway` in farm.toml against `ip route`, then the router and the cable",
+    )
 
 
 def port(facts: PortFacts) -> Finding:

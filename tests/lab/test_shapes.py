@@ -109,6 +109,7 @@ def test_an_available_node_that_lost_its_gateway_stays_dark(make_farm: MakeFarm)
         farm.wait_serving(["node2"], seconds=PATIENCE_S)
         time.sleep(2)
         assert not farm.serves("node1")
+        farm.wait("node1 says why", lambda: "because the gateway" in str(farm.status("node1")["problems"]))
         farm.lab.heal()
         farm.wait_serving(["node1", "node2"], seconds=60)
         assert running.tally().open > 0

@@ -7,8 +7,10 @@ import asyncio
 import functools
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
@@ -17,9 +19,14 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, I
 from scapy.layers.l2 import ARP, Ether
 
 from farmd.base.errors import KernelError
+from farmd.config.farmconfig import Profile
+from farmd.daemon.gatewaywatch import GatewayWatch
+from farmd.doctor import examine
 from farmd.host import interfaces, neighbour
 from farmd.host.gateway import reachable
 from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import MemberState
+from tests.unit import farms
 from tests.unit.namespaces import Namespace
 
 MAC, OTHER_MAC = bytes.fromhex("02000000000a"), "02:00:00:00:00:0b"
@@ -182,3 +189,41 @@ def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPat
 
     with pytest.raises(KernelError, match="may not open raw sockets"):
         asyncio.run(ask())
+
+
+TYPO = IPv4Address("10.1.0.245")
+AVAILABLE = replace(farms.config(profile=Profile.AVAILABLE), me=replace(farms.config().me, addresses=(ME4,)))
+
+
+@pytest.mark.root
+def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
+    node, router, facts = wire
+    engine, well = AsyncMock(), farms.report(farms.view())
+    dark = replace(well, deadline_ns=0, peers=(well.peers[0], replace(well.peers[1], state=MemberState.FAILED)))
+    watch = GatewayWatch(TYPO, facts, AVAILABLE, engine, AsyncMock())
+
+    def shown_after(questions: int) -> list[str]:
+        engine.ask.side_effect = [None] * (questions - 1) + [EOFError]
+        with pytest.raises(EOFError):
+            node.run(asyncio.run, watch.run())
+        return [f"{one['severity']}: {one['text']}" for one in asyncio.run(watch.show()).problems]
+
+    silent = "the gateway 10.1.0.245 does not answer on eth0"
+    engine.report.return_value = well
+    assert shown_after(1) == []
+    assert shown_after(2) == [f"warning: {silent}: if the other server fails, node1 stops serving, too"]
+    engine.report.return_value = dark
+    assert shown_after(1) == [f"error: node1 does not go on without the other server, because {silent}"]
+    router.ip(f"address add {TYPO}/24 dev eth0")
+    try:
+        assert shown_after(2) == []
+    finally:
+        router.ip(f"address del {TYPO}/24 dev eth0")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("gateway", "level"), [(GW4, "ok"), (TYPO, "warn")])
+def test_the_doctor_asks_the_gateway(wire: Wire, gateway: IPv4Address, level: str) -> None:
+    findings = wire[0].run(lambda: list(examine.examine(replace(AVAILABLE, gateway=gateway))))
+
+    assert [one.level.value for one in findings if one.check == "gateway"] == [level]
