@@ -42,6 +42,10 @@ _LOOK_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
 _DEAF = "frames for the virtual MAC do not reach this node: a host has sent from it, or the switch does not flood"
+_HEAR_AGAIN = (
+    'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{}" below [farm], or '
+    'delivery = "directed" if the switch does not flood, then run `farmctl apply`'
+)
 _SHOWN_S = 300.0
 """Seconds for which a host that sent from the virtual MAC stays a problem. An idle host sends only this rarely."""
 
@@ -131,9 +135,7 @@ class HostKeeper(Part):
         if self._is_deaf:
             *head, last = self._usual_mac
             another = bytes((*head, last ^ 2)).hex(":")
-            found.append(
-                (_DEAF, f'Write virtual_mac = "{another}" below [farm] in farm.toml, then run `farmctl apply`')
-            )
+            found.append((_DEAF, _HEAR_AGAIN.format(another)))
         return PartStatus(services, [ProblemData(severity="error", text=text, next_step=step) for text, step in found])
 
     def _nothing_on(self, rules: Sequence[Rule]) -> str:

@@ -163,3 +163,13 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
         now_s += 1
         keeper._reach._silence.end(now_s)
         assert not is_deaf_after(1, up)
+
+
+def test_a_deaf_node_names_every_way_out() -> None:
+    keeper = HostKeeper(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
+    keeper._is_deaf = True
+
+    (problem,) = asyncio.run(keeper.show()).problems
+
+    for way in ("farmctl rollback", 'virtual_mac = "02:fa:12:00:00:03"', 'delivery = "directed"'):
+        assert way in problem["next_step"]
