@@ -25,6 +25,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
 from farmd.daemon.inforce import check_node_table
 from farmd.daemon.mirrorcontent import MirrorContent
+from farmd.daemon.misfits import delivery_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.daemon.refusals import refuse_dark_weights
 from farmd.host import claims, interfaces
@@ -226,7 +227,7 @@ class ConfigurationApi(Part):
         """What people are told before and after a change; ConfigError if this server cannot use `new`."""
         after, before = (folder.check(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
-        text = difference(old, new)
+        text = difference(old, new) + delivery_warning(before, after)
         if again := needing_new_engine(before, after):
             names = ", ".join(again)
             text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"

@@ -26,6 +26,7 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
+from farmd.daemon.misfits import unusable_addresses
 from farmd.host import addresses, interfaces
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Address
@@ -106,6 +107,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     """Raises ConfigError if `edited` gives this server an interface or address that it lacks, or another's name.
 
     What `now` says too is no mistake. A farm.toml that was copied from another server has these mistakes.
+    Raises KernelError for an address that this server lacks, or that is unusable in its network.
     """
     there = [link.name for link in interfaces.every()]
     step = f"There are: {', '.join(sorted(there)) or 'none'}."
@@ -121,6 +123,10 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
         raise config_error(wrong, read_text(edited.path), edited.path)
     for error in lacking_addresses(edited, now.me.addresses):
         raise error
+    known = set(map(str, unusable_addresses(now)))
+    for error in unusable_addresses(edited):
+        if str(error) not in known:
+            raise error
 
 
 def lacking_addresses(config: FarmConfig, known: Collection[Address] = ()) -> list[KernelError]:

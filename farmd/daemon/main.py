@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from farmd import __version__
@@ -32,6 +33,7 @@ from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_members, lacking_addresses, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.misfits import lacking_flood, unusable_addresses
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders
@@ -130,7 +132,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(nodes)
     daemon.add(People(config.state_dir, daemon.guard, nodes, daemon.tell))
     daemon.add(OpenIdDesk(arguments.config.parent, daemon.guard, daemon.tell))
-    keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, daemon.reload, nodes.post, _examine)
+    examine = partial(_examine, now=config)
+    keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, daemon.reload, nodes.post, examine)
     daemon.add(ClusterAdmission(keeper, config, daemon.tell))
     daemon.add(ServerCertificate(config, daemon.tell))
     daemon.add(Errands(config, daemon.launcher))
@@ -213,15 +216,18 @@ def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     return ""
 
 
-def _examine(config: FarmConfig, keeps_farmd_out: bool = True) -> list[KernelError]:
+def _examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None) -> list[KernelError]:
     """Why this host could not serve with `config`: it lacks an interface or an address, or cannot have a VIP.
 
-    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults.
+    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch is
+    tested only for a change from `now`.
     """
     found = [] if keeps_farmd_out else list(setup.obstacles(config).values())
     try:
         if not keeps_farmd_out:
             found += lacking_addresses(config)
+            found += unusable_addresses(config)
+            found += lacking_flood(config, now or config)
         if config.me.role is Role.NODE:
             interfaces.facts(interfaces.for_clients(config))
     except KernelError as error:

@@ -126,12 +126,19 @@ def address_beside(other: Address) -> Address:
             raise Refused(f"address {other}", "this server has it already", "Give one that no server has")
         if other not in own.network or own.network.prefixlen == own.max_prefixlen:
             continue
-        if other.version == 4 and own.network.num_addresses > 2 and other in (own.network[0], own.network[-1]):
-            cause = f"it is the network or broadcast address of {own.network}, so no client can connect to it"
+        if cause := why_reserved(other):
             raise Refused(f"address {other}", cause, "Give one that a server could have")
         return own.ip
     step = "Give an address of a network that this server is in: see `ip address`"
     raise Refused(f"address {other}", "this server is in no network that it belongs to", step)
+
+
+def why_reserved(other: Address) -> str:
+    """Why no host in this server's networks can have `other`; "" if one can."""
+    for own in _interfaces():
+        if other.version == 4 and own.network.num_addresses > 2 and other in (own.network[0], own.network[-1]):
+            return f"it is the network or broadcast address of {own.network}, so no client can connect to it"
+    return ""
 
 
 def is_beside(other: Address) -> bool:

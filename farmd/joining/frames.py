@@ -91,16 +91,20 @@ def _is_answered(
 
 def floods(address: Address, gateway: Address | None, virtual_mac: bytes) -> bool:
     """Whether answers of the gateway to `virtual_mac` reach this server; True also if it does not answer at all."""
-    if not isinstance(gateway, IPv4Address):
+    return gateway is None or floods_to(interfaces.facts([address])[0], gateway, virtual_mac)
+
+
+def floods_to(link: InterfaceFacts, asked: Address | None, virtual_mac: bytes) -> bool:
+    """As `floods`, for any neighbour on `link`. It disturbs no farm that serves."""
+    if not isinstance(asked, IPv4Address):
         return True
-    (link,) = interfaces.facts([address])
     with _wire(link, neighbour.ETH_P_ARP) as wire:
 
         def is_answered(mac: bytes) -> bool:
             # Send from our own address: a switch that saw the virtual MAC as a source would stop flooding it.
-            asked = neighbour.arp_request(mac, None, gateway)
-            question = asked[:6] + link.mac + asked[12:]
-            return _ask(wire, question, lambda frame: frame[:6] == mac and neighbour.is_arp_reply(frame, gateway))
+            request = neighbour.arp_request(mac, None, asked)
+            question = request[:6] + link.mac + request[12:]
+            return _ask(wire, question, lambda frame: frame[:6] == mac and neighbour.is_arp_reply(frame, asked))
 
         return is_answered(virtual_mac) or not is_answered(link.mac)
 

@@ -7,6 +7,8 @@ import subprocess
 
 import pytest
 
+from farmd.config.farmconfig import Delivery
+from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from tests.lab.conftest import MakeFarm
@@ -122,3 +124,22 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
     assert ctl(farm, "node2", "diff").stdout == "nothing would change\n"
     farm.lab.api("node2").change_configuration(keys="add")  # As `rekey` and `remove` do.
     assert "8005" in file_of(farm, "node2").read_text()
+
+
+def test_a_serving_farm_changes_to_flood_only_if_the_switch_floods(make_farm: MakeFarm) -> None:
+    farm = make_farm(nodes=2, delivery=Delivery.DIRECTED, console=True)
+    rewrite(farm, ["node1"], replaced('"directed"', '"flood"'))
+    assert "apply --confirm" in ctl(farm, "node1", "diff").stdout
+
+    def flood_to(host: str) -> None:
+        plan = farm.lab.plan
+        setting = ["bridge", "link", "set", "dev", plan.host(host).links[0].port, "flood", "on"]
+        netns.tool(netns.enter(plan.switch, setting), subject=plan.switch)
+
+    for node in ("node1", "node2"):
+        refused = ctl(farm, "node1", "apply")
+        assert refused.returncode != 0
+        assert f"do not reach {node}" in refused.stderr
+        flood_to(node)
+    applied = ctl(farm, "node1", "apply")
+    assert applied.returncode == 0, applied.stderr

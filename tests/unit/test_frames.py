@@ -4,15 +4,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.errors import KernelError, Refused
 from farmd.config import farmfile
-from farmd.config.farmconfig import Delivery
+from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.daemon import main
+from farmd.daemon.inforce import check_node_table
 from farmd.host import interfaces
 from farmd.joining import farmtext, frames
 from farmd.joining.farmtext import NewMember
@@ -22,6 +25,7 @@ pytestmark = pytest.mark.root
 
 HERE, THERE = IPv4Address("10.1.0.1"), IPv4Address("10.1.0.2")
 TEXT = farmtext.first("web", NewMember("node1", 0, str(HERE)), IPv4Address("10.1.0.9"), 80, None)
+FLOOD = farmfile.parse(TEXT, Path("farm.toml"), host_name="node1")
 
 
 class Network:
@@ -59,6 +63,17 @@ class Network:
     def floods(self) -> bool:
         return self._here.run(frames.floods, HERE, THERE, farmfile.virtual_mac("web"))
 
+    def objections(self, wanted: FarmConfig, now: FarmConfig) -> list[str]:
+        """What the first server objects to when `farmctl apply` asks it."""
+        return [one.subject for one in self._here.run(main._examine, wanted, False, now)]
+
+    def check_edit(self, edited: FarmConfig, now: FarmConfig) -> None:
+        """As `farmctl diff` and `reload` do on the first server."""
+        self._here.run(check_node_table, edited, now)
+
+    def own_mac(self) -> bytes:
+        return self._here.run(interfaces.facts, ["eth0"])[0].mac
+
 
 @pytest.fixture
 def network() -> Iterator[Network]:
@@ -87,3 +102,35 @@ def test_a_network_that_forbids_both_is_refused_with_the_hypervisors_setting(net
     for delivery in (Delivery.FLOOD, Delivery.DIRECTED):
         with pytest.raises(Refused, match="forged transmits"):
             network.fitting(delivery, may_change=True)
+
+
+@pytest.mark.parametrize("asked", ["gateway", "node"])
+def test_a_change_to_flood_needs_a_switch_that_floods(network: Network, asked: str) -> None:
+    other = replace(FLOOD.me, name="node2", addresses=(THERE,))
+    flood = replace(FLOOD, gateway=THERE) if asked == "gateway" else replace(FLOOD, members=(FLOOD.me, other))
+    directed = replace(flood, delivery=Delivery.DIRECTED)
+    assert network.objections(flood, directed) == []
+
+    network.each_port("flood off")
+
+    assert network.objections(flood, directed) == ['delivery "flood"']
+    assert network.objections(flood, flood) == [], "other changes go on"
+    assert network.objections(directed, flood) == [], "the way back is open"
+
+
+@pytest.mark.parametrize("vip", ["10.1.0.255", "10.1.0.0"])
+def test_a_server_objects_to_a_vip_that_no_host_can_have(network: Network, vip: str) -> None:
+    wanted = replace(FLOOD, vips=(IPv4Address(vip), IPv4Address("10.1.0.254"), IPv4Address("10.2.0.255")))
+
+    assert network.objections(wanted, FLOOD) == [f"VIP {vip}"]
+    with pytest.raises(KernelError, match=r"broadcast address of 10\.1\.0\.0/24"):
+        network.check_edit(wanted, FLOOD)
+    network.check_edit(wanted, wanted)
+
+
+@pytest.mark.parametrize("spare_bit", [0, 1])
+def test_a_server_objects_to_its_own_mac_as_the_virtual_one(network: Network, spare_bit: int) -> None:
+    *head, last = network.own_mac()
+    mac = bytes((*head, last ^ spare_bit))
+
+    assert network.objections(replace(FLOOD, virtual_mac=mac), FLOOD) == [f"virtual_mac {mac.hex(':')}"]

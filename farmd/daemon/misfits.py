@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a valid farm.toml can say that would cost clients in this server's network. Each server asks before a change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from farmd.base.errors import KernelError
+from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.host import interfaces
+from farmd.joining import founding, frames
+
+
+def unusable_addresses(config: FarmConfig) -> Iterator[KernelError]:
+    """An error for each VIP that no host can have, and for each interface that has the virtual MAC as its own."""
+    for vip in config.vips if config.filters else ():
+        if cause := founding.why_reserved(vip):
+            yield KernelError(f"VIP {vip}", cause, "Give an address that a server could have")
+    for link in interfaces.every() if config.delivery is Delivery.FLOOD else ():
+        if link.mac in (config.virtual_mac, config.spare_mac):
+            cause = (
+                f"{link.name} of {config.me.name} has the address {link.mac.hex(':')}, "
+                "so switches would bring all clients there"
+            )
+            step = "Take one that differs from every host's in more than the last bit, or remove it from farm.toml"
+            yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
+
+
+def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
+    """An error if `config` needs the switch to flood an address that `now` does not use, and the switch does not.
+
+    This is the test of `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
+    """
+    is_new = (config.delivery, config.virtual_mac) != (now.delivery, now.virtual_mac)
+    if not (is_new and config.filters and config.delivery is Delivery.FLOOD):
+        return
+    known = [config.gateway, *(node.addresses[0] for node in config.nodes if node != config.me)]
+    neighbour = next((one for one in known if one is not None and one.version == 4), None)
+    link = interfaces.facts(interfaces.for_clients(config))[0]
+    if not frames.floods_to(link, neighbour, config.virtual_mac):
+        cause = f"frames for the virtual MAC do not reach {config.me.name}, so its clients would get no answer"
+        step = 'Let the switch flood unknown unicast to every node\'s port, or use delivery = "directed"'
+        yield KernelError('delivery "flood"', cause, step)
+
+
+def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for a change to a delivery that depends on the switch; "" for any other change."""
+    if after.delivery is before.delivery or after.delivery not in (Delivery.FLOOD, Delivery.MULTICAST):
+        return ""
+    return (
+        f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
+        "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"
+    )
