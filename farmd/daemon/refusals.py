@@ -61,9 +61,12 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
         Refused: the farm serves now and would not without this node.
     """
     me, view = config.me, report.view
-    if view is None or report.deadline_ns <= report.at_ns:
+    serves = view is not None and report.deadline_ns > report.at_ns
+    # A witness or an unfit node has no lease, but the lease of another node may hang on its vote.
+    if serves or any(peer.leased and peer.state not in SILENT for peer in report.peers):
+        _refuse_minority(config, report)
+    if view is None or not serves:
         return
-    _refuse_minority(config, report)
     after = replace(view, members=view.members - {me.id})  # Once this node is gone, drained nodes may serve.
     for group in (group for group in config.groups if group.name not in movable):
         if view.weight(group.index, me.id) and not _served_without(after, group.index, me.id):

@@ -86,6 +86,20 @@ def test_a_dark_farm_holds_nobody() -> None:
     refuse_dark_leave(FARM, replace(alone, view=None))
 
 
+def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -> None:
+    """That is a witness, or a node that clients cannot reach."""
+
+    def without_lease(states: Mapping[NodeId, MemberState], leased: NodeId) -> EngineReport:
+        report = seen(states)
+        peers = tuple(replace(peer, leased=peer.id == leased) for peer in report.peers)
+        return replace(report, deadline_ns=0, peers=peers)
+
+    with pytest.raises(Refused, match="1 of 3 voters would stay"):
+        refuse_dark_leave(FARM, without_lease({THREE: MemberState.FAILED}, leased=TWO))
+    refuse_dark_leave(FARM, without_lease({}, leased=TWO))
+    refuse_dark_leave(FARM, without_lease({THREE: MemberState.FAILED}, leased=THREE))  # Its last word is old.
+
+
 def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> None:
     away = {TWO: MemberState.FAILED, THREE: MemberState.FAILED}
     last = seen(away, drained=frozenset({ONE, TWO}))
