@@ -267,6 +267,8 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     is_in = report.view is not None and report.started and config.me.id in report.view.members
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
+        if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
+            return f"Mend what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
         step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
         return step, ""

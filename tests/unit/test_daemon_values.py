@@ -160,6 +160,13 @@ def test_a_server_that_hears_all_others_serve_is_told_to_wait_and_not_to_go_alon
     assert "Wait: node2 and node3 will let this node in" in problems(held_down)[0]
 
 
+def test_a_server_that_clients_cannot_reach_is_not_told_to_wait() -> None:
+    report = farms.report(farms.view(), deadline_ns=0)
+    me, *others = report.peers
+    peers = (replace(me, state=MemberState.UNFIT), *(replace(one, leased=True) for one in others))
+    assert "Mend what keeps clients from reaching this node" in problems(replace(report, peers=peers))[0]
+
+
 def test_a_server_without_the_others_is_not_told_to_take_one_out() -> None:
     """No majority is left that could."""
     report = farms.report(farms.view(), deadline_ns=0)
