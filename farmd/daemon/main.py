@@ -24,6 +24,7 @@ from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.config import excerpt, farmfile
 from farmd.config.farmconfig import FarmConfig, ServerConfig
+from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.certificate import ServerCertificate
 from farmd.daemon.clusternodes import ClusterNodes
@@ -50,7 +51,7 @@ from farmd.model.nodes import Role
 from farmd.model.view import NO_CONFIG
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import ClusterFiles
+from farmd.revisions.files import FARM_KEY
 
 EXIT_FAILED = 1
 EXIT_CONFIG = 9
@@ -182,7 +183,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
     try:
         newest = KeyedConfig.load(path)
         if not arguments.as_ordered:
-            _check_edit(archive.used(), newest)
+            _check_edit(archive, newest)
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
@@ -192,9 +193,9 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
     return newest, ""
 
 
-def _check_edit(used: ClusterFiles | None, newest: KeyedConfig) -> None:
+def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
     """Refused if `newest` would put this server in a farm of its own, or remove too many voters."""
-    config = newest.config
+    config, used = newest.config, archive.used()
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:
             return
@@ -203,8 +204,16 @@ def _check_edit(used: ClusterFiles | None, newest: KeyedConfig) -> None:
             cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
             raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
         # A stored text has passed these checks at an earlier reload.
-        if ConfigStore(config.state_dir).find(newest.id, config) is None:
+        is_stored = ConfigStore(config.state_dir).find(newest.id, config) is not None
+        if not is_stored:
             check_members(before, config)
+        known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
+        rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
+        is_reloaded = is_stored and newest.ring.hash_key != rings[0].hash_key  # The id covers no other key.
+        if len(before.members) > 1 and not is_reloaded and not any(map(newest.ring.speaks_with, rings)):
+            cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
+            step = "If the others have that key, put it back and run `farmctl reload`; else run `farmctl rekey`"
+            raise Refused(str(config.key_file), cause, step)
 
 
 def _undo_edit(config: FarmConfig, archive: RevisionArchive) -> str:

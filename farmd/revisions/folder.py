@@ -28,6 +28,8 @@ MOST_BYTES = 700 << 10
 """Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
 EDITED = "farm.toml.edited"
 """Where an administrator's unapplied edit of farm.toml is saved when farmd has to overwrite it."""
+EDITED_KEY = "farm.key.edited"
+"""The same for farm.key."""
 _STATE_DIR = re.compile(r"""(?m)^\s*state_dir\s*=\s*["'](.+?)["']""")
 
 
@@ -147,11 +149,18 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     is_known = here in known
     if is_known and with_own("", text.decode(errors="replace")) == with_own("", used.farm_toml):
         return ""
-    kept = farm_toml.with_name(EDITED)
-    with writing(kept, "See `df`"):
-        replace_file(kept, text)
-    put(here if here is not None and is_known else known[0], farm_toml, own=used.farm_toml)
-    return f"farmd has restored the configuration from before the edit; the edited farm.toml is kept as {kept}"
+    back = here if here is not None and is_known else known[0]
+    edits = {} if text == used.farm_toml.encode() else {EDITED: text}
+    if here is not None and here.keys[FARM_KEY] != back.keys[FARM_KEY]:
+        edits[EDITED_KEY] = here.keys[FARM_KEY].encode()
+    said = "farmd has restored the configuration from before the edit"
+    for name, data in edits.items():
+        kept = farm_toml.with_name(name)
+        with writing(kept, "See `df`"):
+            replace_file(kept, data, mode=0o600)
+        said += f"; the edited {kept.stem} is kept as {kept}"
+    put(back, farm_toml, own=used.farm_toml)
+    return said
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:

@@ -172,9 +172,8 @@ class Receiver:
             raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
             text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"
-            self._warnings[f"{text}: it is ignored. If that stays so, copy this file from one server to all"] = (
-                boot_ns()
-            )
+            step = "If that stays so, copy the right file over the wrong one, and run `farmctl reload` there"
+            self._warnings[f"{text}: it is ignored. {step}"] = boot_ns()
         if dropped.reason is DropReason.MISNUMBERED:
             number = sender_of(datagram)
             whose = listed([self._name(node) for node in self._transport.nodes_at(source)])
