@@ -235,7 +235,7 @@ class ConfigurationApi(Part):
         if far := [str(vip) for vip in added if not founding.is_beside(vip)]:
             text += f"\n\nThis server is in no network with {', '.join(far)}: clients need a router to reach it"
         stay = {member.id for member in after.members}
-        if gone := [member.name for member in before.members if member.id not in stay]:
+        if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:
             text += f"\n\nThese nodes leave the farm at once, so their connections are reset: {', '.join(gone)}"
             text += "\n`farmctl remove NODE` lets the connections end first"
         if ended := given_up(before, after):

@@ -52,7 +52,8 @@ def former_members(earlier: Iterable[ClusterFiles], now: ClusterFiles) -> list[s
     """Servers that are no members any more and still know a key that is in use, by their former names."""
     members, keys = _members(now), _keys(now)
     knowing = (_members(files) for files in earlier if keys & _keys(files))
-    return sorted({name for known in knowing for number, name in known.items() if number not in members})
+    gone = {name for known in knowing for number, name in known.items() if number not in members}
+    return sorted(gone - set(members.values()))  # A member with another number is still that server.
 
 
 def _members(files: ClusterFiles) -> dict[int, str]:

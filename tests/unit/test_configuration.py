@@ -585,6 +585,14 @@ def test_a_former_member_is_named_until_the_keys_are_new() -> None:
     assert former_members([three, two, added, used, new], new) == []
 
 
+def test_a_member_with_another_number_has_not_left(cluster: Cluster) -> None:
+    old = cluster.files("node0")
+    new = replace(old, farm_toml=old.farm_toml.replace("number = 2", "number = 5"))
+    assert former_members([old, new], new) == []
+    changes = api_of(cluster.keepers["node0"])._changes(old, new)
+    assert changes.endswith("join again, so their connections are reset: node2")
+
+
 def test_two_releases_give_one_file_the_same_number() -> None:
     """Or nodes would refuse each other's configuration in a rolling upgrade: see `farmd.config.configid`."""
     rule = '[[rule]]\nname = "web"\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = 80\n'
