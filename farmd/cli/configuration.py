@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError, TimedOut
+from farmd.base.phrases import listed
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
 from farmd.model.answers import ProblemData
@@ -50,7 +51,7 @@ def apply(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Undo the change after this time, unless you run `farmctl confirm`",
+            help="Undo the change after this time, unless you run `farmctl confirm`. Changed keys are not undone",
         ),
     ] = 0,
     alone: AloneOption = False,
@@ -95,7 +96,7 @@ def rollback(
     """Undo the last change of the configuration.
 
     A second `farmctl rollback` brings the change back. To go further back, name a REVISION that `farmctl history`
-    shows. The servers and their addresses stay as they are now.
+    shows. The keys, the servers and their addresses stay as they are now.
     """
     if revision is None:  # `confirm` makes a revision, too, and changes nothing.
         client = session.client()
@@ -107,7 +108,10 @@ def rollback(
 
 @verb(any_node=True)
 def confirm(session: Session, alone: AloneOption = False) -> None:
-    """Keep what `farmctl apply --confirm` has changed."""
+    """Keep what `farmctl apply --confirm` has changed.
+
+    Fails if the time is over, and farmd has taken the change back.
+    """
     change(session, confirm=True, alone=alone)
 
 
@@ -165,10 +169,20 @@ def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     if session.json:
         say_json(answer.raw)
     elif confirm_s:
-        say(f"in force; it is taken back in {confirm_s} s unless you run `farmctl confirm`")
+        say(f"in force; {_undoing(answer.data['difference'], confirm_s)}")
     elif answer.data["difference"]:
         say("in force")
     return made
+
+
+def _undoing(difference: str, confirm_s: int) -> str:
+    """What happens to a change that nobody confirms."""
+    from farmd.revisions.files import KEYS
+
+    lines = difference.splitlines()
+    keys = [name for name in KEYS if f"{name}: changed" in lines]
+    what = f"the new {listed(keys)} will stay in any case; any other change" if keys else "it"
+    return f"{what} is taken back in {confirm_s} s unless you run `farmctl confirm`"
 
 
 def wait_in_force(session: Session, made: int) -> None:

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -18,11 +18,11 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change, needing_new_engine
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig, given_up
-from farmd.config.modulefolder import check_name
 from farmd.config.storeplace import part_of
 from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
+from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
 from farmd.daemon.inforce import check_node_table
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning
@@ -36,7 +36,7 @@ from farmd.model.rules import Address
 from farmd.model.view import View
 from farmd.revisions import folder, rekeying
 from farmd.revisions.changelock import overtaken
-from farmd.revisions.files import ClusterFiles, StoredFile, difference, edited, shared, summary
+from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
 from farmd.revisions.rekeying import KeyStep
 from farmd.revisions.revision import Revision, RevisionRank
 
@@ -47,7 +47,6 @@ _OF_MODULE = ("module_toml", "package", "macros")
 """Fields that give a module's content: its text, or a package. Without any of them the module is removed."""
 _CONTENT = ("data_of", "data_on")
 """A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
-_MODULE = "/module.toml"
 _LONGEST_CONFIRM_S = 24 * 3600
 
 
@@ -139,7 +138,7 @@ class ConfigurationApi(Part):
         files = (await asyncio.to_thread(self._keeper.basis)).files
         about = await asyncio.to_thread(self._keeper.archive.summary, newest)
         known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
-        texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(_MODULE)}
+        texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
         # A removal that is not in force yet has not restarted farmd.
@@ -208,6 +207,8 @@ class ConfigurationApi(Part):
             text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
         elif made.later:
             text += f" but {', '.join(made.later)}: they fetch it before they serve again"
+        if body.values.get("revision") is not None:
+            text += f"; it goes {made.new.why}"
         return _said(made.new, text, changes) | {"later": made.later}
 
     async def _compare(self, request: Request) -> Mapping[str, Any]:
@@ -278,7 +279,10 @@ class ConfigurationApi(Part):
                 return changed, summary(files, changed) or "nothing is changed"
             case ["revision"]:
                 number = body.value("revision", int)
-                return _back_to(number, self._keeper.archive.find(number).files, files)
+                return back_to(number, self._keeper.archive.find(number).files, files)
+            case ["confirm"] if newest.is_undo:
+                step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
+                raise Refused("the change", f"farmd has taken it back already, as {newest.why}", step)
             case ["confirm"]:
                 return files, f"revision {newest.number} is confirmed"
             case ["remove"]:
@@ -288,7 +292,7 @@ class ConfigurationApi(Part):
                         step = f"`farmctl replace {member}` gives another server its place, and the cluster new keys"
                         raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)
                 without = farmtext.without_member(files.farm_toml, member)
-                modules = _without_weights(files.modules, {member})
+                modules = without_weights(files.modules, {member})
                 return replace(files, farm_toml=without, modules=modules), f"{member} is removed"
             case ["third_vote"]:
                 place = body.value("third_vote", str)
@@ -304,7 +308,7 @@ class ConfigurationApi(Part):
             case ["module"]:
                 name = body.value("module", str)
                 packed = packages.files_of(body, self._keeper.farm_toml) if "package" in body.values else None
-                return _with_module(files, name, body.optional("module_toml", str), packed)
+                return with_module(files, name, body.optional("module_toml", str), packed)
             case several:
                 raise BadRequest(listed(several), "these are several changes", "Send one change at a time")
 
@@ -340,54 +344,11 @@ class ConfigurationApi(Part):
         return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
 
 
-def _back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[ClusterFiles, str]:
-    """The files `old` of revision `number`, with today's members. Refused if only the members differ."""
-    earlier = files.with_those_of(old)
-    # A rollback must not add or remove a server, or look for a replaced server at its old address.
-    text = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
-    modules = _without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
-    back = replace(earlier, farm_toml=text, modules=modules)
-    if back == earlier:
-        return back, f"back to revision {number}"
-    if back == files:
-        cause = "it differs only in servers or their addresses, and a rollback leaves those as they are"
-        step = "Correct an address in farm.toml, and run `farmctl apply`. `farmctl remove NODE` takes a server out"
-        raise Refused(f"revision {number}", cause, step)
-    return back, f"back to revision {number}, but for the servers and their addresses"
-
-
-def _with_module(
-    files: ClusterFiles, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
-) -> tuple[ClusterFiles, str]:
-    """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
-    check_name(module)
-    others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}
-    if packed is not None:
-        what = "changed" if len(others) < len(files.modules) else "added"
-        return replace(files, modules={**others, **packed}), f"module {module} is {what}"
-    if text is None:
-        return replace(files, modules=others), f"module {module} is removed"
-    path = f"{module}{_MODULE}"
-    what = "changed" if path in files.modules else "added"
-    changed = {**files.modules, path: StoredFile(text.encode())}
-    return replace(files, modules=changed), f"module {module} is {what}"
-
-
 def _make_folder(place: str) -> None:
     """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
     if place.startswith("file:"):
         with writing(place, "Mount it, or name another folder"):
             Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)
-
-
-def _without_weights(modules: Mapping[str, StoredFile], gone: Collection[str]) -> dict[str, StoredFile]:
-    """Each module.toml without the weights of servers that are no members any more."""
-    changed = dict(modules)
-    for path, file in modules.items():
-        for name in gone if path.endswith(_MODULE) else ():
-            text = farmtext.without_weight(changed[path].data.decode(errors="surrogateescape"), name)
-            changed[path] = replace(file, data=text.encode(errors="surrogateescape"))
-    return changed
 
 
 def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:

@@ -20,6 +20,7 @@ import pytest
 
 from farmd import __version__
 from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused
+from farmd.cli.configuration import _undoing
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.protocol.binary import roll_text
 from farmd.config import farmfile
@@ -29,7 +30,8 @@ from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, ConfigurationKeeper
-from farmd.daemon.configurationapi import ConfigurationApi, _back_to
+from farmd.daemon.configurationapi import ConfigurationApi
+from farmd.daemon.filechanges import back_to
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
@@ -420,6 +422,8 @@ def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     *_, applied, undone = asyncio.run(api_of(keeper)._all(request))["revisions"]
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
+    with pytest.raises(Refused, match=r"taken it back already, as nobody confirmed .* `farmctl rollback 1`"):
+        api_of(keeper)._wanted(Body({"confirm": True}), keeper.basis())
 
 
 def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -669,13 +673,25 @@ def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monke
     assert told(deliver) == ""
 
 
+def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
+    old = Cluster(tmp_path).files("node0")
+    new = replace(old, keys={"farm.key": KeyRing.new().render()})
+    more = replace(new, farm_toml=f"{new.farm_toml}\n# more\n")
+    with pytest.raises(Refused, match="differs only in its keys"):
+        back_to(1, old, new)
+    assert back_to(1, old, more) == (new, "back to revision 1, but for the keys")
+    assert back_to(1, new, more) == (new, "back to revision 1")
+    assert _undoing(difference(old, more), 15).startswith("the new farm.key will stay in any case; any other change")
+    assert _undoing(difference(new, more), 15).startswith("it is taken back in 15 s")
+
+
 def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:
     old = Cluster(tmp_path).files("node0")
     moved = replace(old, farm_toml=farmtext.with_address(old.farm_toml, "node2", "10.77.0.31"))
     with pytest.raises(Refused, match="differs only in servers or their addresses"):
-        _back_to(1, old, moved)
+        back_to(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
-    assert _back_to(1, old, more) == (moved, "back to revision 1, but for the servers and their addresses")
+    assert back_to(1, old, more) == (moved, "back to revision 1, but for the servers and their addresses")
 
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:

@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a rollback, or a module that comes or goes, makes of the cluster's files. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from farmd.base.errors import Refused
+from farmd.config.modulefolder import check_name
+from farmd.joining import farmtext
+from farmd.revisions.files import ClusterFiles, StoredFile
+
+MODULE_TOML = "/module.toml"
+
+
+def back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[ClusterFiles, str]:
+    """The files `old` of revision `number`, with today's members and keys. Refused if only those differ."""
+    earlier = files.with_those_of(old)
+    # A rollback must not add or remove a server, or look for a replaced server at its old address.
+    text = farmtext.with_servers_of(earlier.farm_toml, files.farm_toml)
+    modules = without_weights(earlier.modules, farmtext.gone(earlier.farm_toml, files.farm_toml))
+    back = replace(earlier, farm_toml=text, modules=modules)
+    if back == files and back != earlier:
+        cause = "it differs only in servers or their addresses, and a rollback leaves those as they are"
+        step = "Correct an address in farm.toml, and run `farmctl apply`. `farmctl remove NODE` takes a server out"
+        raise Refused(f"revision {number}", cause, step)
+    if back == files and back != old:
+        cause = "it differs only in its keys, and a rollback leaves those as they are"
+        raise Refused(f"revision {number}", cause, "To undo an earlier change, name a revision of `farmctl history`")
+    kept = ["the keys"] * (earlier != old) + ["the servers and their addresses"] * (back != earlier)
+    return back, f"back to revision {number}" + (f", but for {', '.join(kept)}" if kept else "")
+
+
+def with_module(
+    files: ClusterFiles, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
+) -> tuple[ClusterFiles, str]:
+    """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
+    check_name(module)
+    others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}
+    if packed is not None:
+        what = "changed" if len(others) < len(files.modules) else "added"
+        return replace(files, modules={**others, **packed}), f"module {module} is {what}"
+    if text is None:
+        return replace(files, modules=others), f"module {module} is removed"
+    path = f"{module}{MODULE_TOML}"
+    what = "changed" if path in files.modules else "added"
+    changed = {**files.modules, path: StoredFile(text.encode())}
+    return replace(files, modules=changed), f"module {module} is {what}"
+
+
+def without_weights(modules: Mapping[str, StoredFile], gone: Collection[str]) -> dict[str, StoredFile]:
+    """Each module.toml without the weights of servers that are no members any more."""
+    changed = dict(modules)
+    for path, file in modules.items():
+        for name in gone if path.endswith(MODULE_TOML) else ():
+            text = farmtext.without_weight(changed[path].data.decode(errors="surrogateescape"), name)
+            changed[path] = replace(file, data=text.encode(errors="surrogateescape"))
+    return changed
