@@ -101,7 +101,7 @@ def ready(
     With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
-    NODE was away.
+    NODE was away. If NODE serves nobody when you give the order, its own open connections are reset, too.
     """
     answer = session.client().ready(node, alone=alone)
     session.show(answer, answer.data["text"])

@@ -87,6 +87,7 @@ class EngineSupervisor:
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
         self.before_roll: Callable[[str | None, str], Awaitable[bool]] | None = None
         """Called with the old and the new roll before the new roll is written. False: do not write it yet."""
+        self._ended_by_order: Line | None = None
         self.leaving = False
         """Set before asking for a planned leave, so that the engine is not started again when it ends."""
 
@@ -105,7 +106,10 @@ class EngineSupervisor:
                     await link.lost.wait()
                     self._link = None
                     await reap(link.pid)
-                    if not self.leaving:
+                    if link is self._ended_by_order:
+                        order = f"somebody ran `farmctl ready {self._config.me.name} --alone`"
+                        self._tell("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
+                    elif not self.leaving:
                         self._tell("engine.lost", "the membership engine ended; starting another")
         finally:
             self._process.hang_up()
@@ -196,6 +200,7 @@ class EngineSupervisor:
             if serves:
                 await link.ask("written", roll=text)
                 return
+        self._ended_by_order = link
         link.end()
 
     async def _running(self) -> Line:

@@ -38,6 +38,7 @@ TROUBLES = (
     "lease.lost",
     "engine.lost",
     "engine.hangs",
+    "engine.ordered",
     "host.trouble",
     "host.mended",
 )

@@ -312,11 +312,14 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     own = [one for one in moments if one.node == node and not one.module and one.at_ms >= draft.began_ms]
     kinds = [one.kind for one in own]
     if "lease.lost" in kinds:
-        cause = _confession(draft, [one for one in own if one.kind != "lease.lost"])
+        order = next((one for one in own if one.kind == "engine.ordered"), None)
+        earlier = own if order is None else own[: own.index(order)]  # What follows the order is no cause.
+        cause = _confession(draft, [one for one in earlier if one.kind != "lease.lost"])
         cause = cause or f"{node} heard no majority of the voters"
         back = next((one for one in own if one.kind == "lease.regained"), None)
         end = "." if back is None else f" for {span(back.at_ms - draft.began_ms)}."
-        return StoryText(cause, f"{cause}, so it served nobody{end}", needs_help=back is None)
+        end += "" if order is None else f" Then {order.text}."
+        return StoryText(cause, f"{cause}, so it served nobody{end}", needs_help=back is None and order is None)
     if draft.kind in _MISSED:
         return _service(draft, own, moments)
     cause = next((one.text for one in own if one.kind == draft.kind), "something changed")
