@@ -204,13 +204,12 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
             cause = "it has an edit that nobody has applied. That edit would take this server out of its farm"
             raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
         # A stored text has passed these checks at an earlier reload.
-        is_stored = ConfigStore(config.state_dir).find(newest.id, config) is not None
-        if not is_stored:
+        if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
             check_members(before, config)
         known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
         rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
-        is_reloaded = is_stored and newest.ring.hash_key != rings[0].hash_key  # The id covers no other key.
-        if len(before.members) > 1 and not is_reloaded and not any(map(newest.ring.speaks_with, rings)):
+        rings += [stored.ring] if stored else []  # A reload that waits for a view.
+        if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
             cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
             step = "If the others have that key, put it back and run `farmctl reload`; else run `farmctl rekey`"
             raise Refused(str(config.key_file), cause, step)

@@ -99,6 +99,22 @@ def test_an_engine_that_hangs_is_replaced(tmp_path: Path) -> None:
         until("it serves again", lambda: serves(client))
 
 
+def test_an_engine_that_ends_for_ready_alone_is_not_called_lost(tmp_path: Path) -> None:
+    config = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
+    with Namespace() as namespace, farmd_in(namespace, config) as client:
+
+        def takes_the_order() -> bool:
+            with suppress(FarmError):
+                return bool(client.ready("node1", alone=True))
+            return False
+
+        until("it takes the order", takes_the_order)
+        until("it serves", lambda: serves(client))
+        said = {event["type"]: event["text"] for event in client.events(after=0).data["events"]}
+        assert "`farmctl ready node1 --alone`" in said["engine.ordered"]
+        assert "engine.lost" not in said
+
+
 def test_an_edit_that_nobody_has_applied_takes_no_server_out_of_its_farm(tmp_path: Path) -> None:
     """Something else starts its engine or farmd again."""
     config = write_farm(tmp_path, interface="eth0")

@@ -169,6 +169,16 @@ def test_a_lease_that_is_back_at_once_has_no_story() -> None:
     assert hear("node1", [blink[0], event(2, 3000, "lease.regained")])[0].drafts
 
 
+def test_an_engine_that_ended_by_order_has_not_crashed() -> None:
+    order = [event(2, 2000, "engine.ordered", "somebody ordered it"), event(3, 2500, "engine.started")]
+
+    book, moments = hear("node1", order)
+    assert tell(book.drafts[0], moments).text == "node1: somebody ordered it."
+    book, moments = hear("node1", [event(1, 0, "lease.lost"), *order])
+    said = "node1 heard no majority of the voters, so it served nobody. Then somebody ordered it."
+    assert tell(book.drafts[0], moments).text == said
+
+
 def lost(*numbers: int, cut: int = 0) -> list[EventData]:
     left = [number for number in NODES if number not in numbers]
     phases = {"detect_ns": 412 * SECOND_MS, "agree_ns": 60 * SECOND_MS, "program_ns": 8 * SECOND_MS}
