@@ -11,9 +11,11 @@ from __future__ import annotations
 import json
 import re
 import zlib
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import replace_file, sync_folder
+from farmd.base.slots import read_slots, write_slots
 from farmd.cluster.protocol.binary import mask_of, nodes_of, read_roll
 from farmd.model.nodes import NodeId
 from farmd.model.view import ABOVE_ALL, NO_BALLOT, Roll, Voters
@@ -77,7 +79,7 @@ class VoterDisk:
             sync_folder(self._folder)
             sync_folder(self._folder.parent)
         text = json.dumps(cell_data(cell))
-        replace_file(path, f"{text}\n{zlib.crc32(text.encode()):08x}\n".encode())
+        write_slots(path, f"{text}\n{zlib.crc32(text.encode()):08x}\n".encode())
 
 
 def roll_for_registers(roll: Roll) -> Roll:
@@ -86,11 +88,12 @@ def roll_for_registers(roll: Roll) -> Roll:
 
 
 def _read(path: Path) -> Cell:
-    text, checksum = path.read_text().splitlines()
-    if int(checksum, 16) != zlib.crc32(text.encode()):
-        roll = path.parents[2] / ROLL
-        step = f"Delete it and {roll}, and restart farmd: this server then votes as one with a new disk"
-        if not roll.exists():  # A mirror's own witness.
-            step = "Delete it: the mirror's primary writes it anew"
-        raise ValueError(f"{path} is damaged. {step}")
-    return read_cell(json.loads(text))
+    with suppress(ValueError):
+        text, checksum = read_slots(path).splitlines()
+        if int(checksum, 16) == zlib.crc32(text):
+            return read_cell(json.loads(text))
+    roll = path.parents[2] / ROLL
+    step = f"Delete it and {roll}, and restart farmd: this server then votes as one with a new disk"
+    if not roll.exists():  # A mirror's own witness.
+        step = "Delete it: the mirror's primary writes it anew"
+    raise ValueError(f"{path} is damaged. {step}")

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 from contextlib import suppress
@@ -10,6 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from farmd.mirror.node.arbiters import OperatorArbiter
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason
+from farmd.mirror.protocol.generation import BLANK, Generation
+from farmd.model.nodes import NodeId
+from farmd.model.view import NO_BALLOT
+from farmd.registers.voter import VoterAsk
+from farmd.registers.voterdisk import ALONE, VoterDisk
 from tests.mirror.nodes import TwoNodes, begin, equal
 from tests.mirror.power import Disk
 from tests.mirror.test_disks import write
@@ -120,18 +128,68 @@ def test_a_node_follows_although_its_own_folder_is_full() -> None:
         run("rm", "-rf", "--one-file-system", nodes.base)
 
 
+def test_with_full_folders_the_operators_primary_goes_on_alone_and_its_peer_is_promoted() -> None:
+    nodes = TwoNodes("nop", arbiter="operator")
+    one, two = nodes.nodes
+    try:
+        for node in nodes.nodes:
+            node.state.mkdir(parents=True)
+            run("mount", "-t", "tmpfs", "-o", "size=40m", "state", node.state)
+        with nodes:
+            begin(nodes)
+            for node in nodes.nodes:
+                _fill(node.state)
+            two.ctl("stop")
+            write(one.data / "alone", b"committed")
+            two.start()
+            equal(nodes, one)
+            _fill(two.state)
+            one.kill()
+            two.ctl("promote")
+            assert (two.data / "alone").read_bytes() == b"committed"
+    finally:
+        for node in nodes.nodes:
+            run("umount", "-l", node.state)
+        run("rm", "-rf", "--one-file-system", nodes.base)
+
+
+def _fill(folder: Path) -> None:
+    with (folder / "ballast").open("ab", buffering=0) as ballast:
+        for step in (1 << 20, 4096, 4096):
+            with suppress(OSError):
+                while True:
+                    ballast.write(bytes(step))
+            os.fsync(ballast.fileno())
+
+
+@pytest.mark.parametrize("kind", [Disk, Xfs, Btrfs])
+def test_registers_are_written_on_a_full_disk_and_outlast_its_power(tmp_path: Path, kind: type[Disk]) -> None:
+    mirror, me, disk = bytes(16), NodeId(1), kind(tmp_path / "image", tmp_path / "disk", "320M")
+    disk.make()
+    try:
+        operator, voter = OperatorArbiter(disk.point / "register", mirror, me), VoterDisk(disk.point / "voter", ALONE)
+        ballots = [NO_BALLOT._replace(counter=counter) for counter in range(1, 21)]
+        voter.answer(VoterAsk(mirror.hex(), ALONE, ballots[0]))
+        _fill(disk.point)
+        for epoch, ballot in enumerate(ballots, 1):
+            claim = Claim(BLANK, Generation(epoch, 7), ClaimReason.ALONE, forced=True)
+            assert asyncio.run(operator.claim(claim, ordered=False)).granted
+            assert voter.answer(VoterAsk(mirror.hex(), ALONE, ballot, b"%d" % epoch)).granted
+        disk.lose()
+        disk.mount()
+        assert asyncio.run(operator.read()).generation.epoch == 20
+        assert voter.answer(VoterAsk(mirror.hex())).cell.value == b"20"
+    finally:
+        disk.unmount()
+
+
 def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
     """Btrfs needs new room to overwrite a file, unless it is told otherwise while the file is empty."""
     with TwoNodes("nbt", disks={2: "320M"}, disk=Btrfs) as nodes:
         one, two = nodes.nodes
         begin(nodes)
         write(one.data / "before", b"committed")
-        with (two.home / "ballast").open("wb", buffering=0) as ballast:
-            for step in (1 << 20, 4096, 4096):
-                with suppress(OSError):
-                    while True:
-                        ballast.write(bytes(step))
-                os.fsync(ballast.fileno())
+        _fill(two.home)
         one.kill()
         two.ctl("promote")
         assert (two.data / "before").read_bytes() == b"committed"

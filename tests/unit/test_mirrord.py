@@ -145,6 +145,19 @@ def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path:
     assert asyncio.run(arbiter.read()).generation == G1, "but with a copy that is given up"
 
 
+def test_the_operators_register_outlasts_a_file_without_slots_and_a_file_that_cannot_be_made(tmp_path: Path) -> None:
+    path = tmp_path / "register"
+    path.write_bytes(encode_register(MIRROR, Register(G1, ONE, 1)))
+    assert asyncio.run(OperatorArbiter(path, MIRROR, ONE).read()).generation == G1
+    path.unlink()
+    (tmp_path / "register.new").mkdir()
+    arbiter = OperatorArbiter(path, MIRROR, ONE)
+    arbiter.follow(G1)
+    (tmp_path / "register.new").rmdir()
+
+    assert asyncio.run(arbiter.claim(Claim(G1, G2, ClaimReason.ALONE), ordered=False)).granted
+
+
 def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> None:
     make(tmp_path / "keys", "db")
 

@@ -9,9 +9,8 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from farmd.base import btrfs
-from farmd.base.durable import sync_folder, write_all
-from farmd.base.handles import scoped
+from farmd.base.durable import write_all
+from farmd.base.slots import reserve
 from farmd.mirror.activitylog import journal
 from farmd.mirror.activitylog.extents import Bitmap, Line
 from farmd.mirror.activitylog.journal import BLOCK_BYTES, Block, BlockPosition, JournalDamaged
@@ -30,7 +29,7 @@ class JournalFile:
         self._position = BlockPosition(0, 0, 0)
         self.is_new = not path.exists()
         if self.is_new:
-            _make(path)
+            reserve(path, bytes(_READ_BYTES), 2 * HALF_BYTES // _READ_BYTES)
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC)
 
     def read(self) -> Bitmap:
@@ -97,16 +96,3 @@ def load(path: Path, mirror: bytes) -> Bitmap:
         raise JournalDamaged("there is no journal")
     with closing(JournalFile(path, mirror)) as file:
         return file.read()
-
-
-def _make(path: Path) -> None:
-    """Fill the file with zeros, so that no later write needs new room. Rename it into place when it is durable."""
-    new = path.with_name(f"{path.name}.new")
-    with scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)) as fd:
-        btrfs.overwrite_in_place(fd)
-        zeros = bytes(1 << 20)
-        for offset in range(0, 2 * HALF_BYTES, len(zeros)):
-            write_all(fd, zeros, offset)
-        os.fsync(fd)
-    os.rename(new, path)
-    sync_folder(path.parent)

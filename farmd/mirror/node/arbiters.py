@@ -7,15 +7,17 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
-from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.slots import read_slots, write_slots
 from farmd.config.mirrorfile import MirrorConfig, address, voter_places
 from farmd.config.storeplace import CREDENTIALS
 from farmd.mirror.connection.keys import WITNESS, Keys
+from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.protocol.arbiter import (
     Claim,
     Register,
@@ -50,29 +52,54 @@ class OperatorArbiter:
     """A register in a file of this node, which only this node changes: the administrator chooses the primary."""
 
     def __init__(self, path: Path, mirror: bytes, me: NodeId) -> None:
+        """Writes the file at once, so that it has its room before the disk is full."""
         self._path, self._mirror, self._me = path, mirror, me
+        self._unwritten: Register | None = None
+        """What the register holds while its file cannot be written. After a restart, `follow` tells it again."""
+        with suppress(OSError, FarmError):
+            self._write(self._read())
 
     async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
         """Decide by `decide_by_operator`."""
         answer = decide_by_operator(self._read(), claim, self._me, ordered=ordered)
         if answer.granted:
-            replace_file(self._path, encode_register(self._mirror, answer.register))
+            self._write(answer.register)
         return answer
 
     async def read(self) -> Register:
-        """Read the file."""
+        """Read the file. After a failed write, this fails until the file can be written again."""
+        if self._unwritten is not None:
+            self._write(self._unwritten)
         return self._read()
 
     def follow(self, generation: Generation) -> None:
-        """Write the copy's generation into the register."""
+        """Write the copy's generation into the register. If that fails, the mirror goes on: the record has it, too."""
         before = self._read()
         after = own_register_after(before, generation, self._me)
-        if after != before:
-            replace_file(self._path, encode_register(self._mirror, after))
+        if after != before or self._unwritten is not None:
+            self._unwritten = after
+            with suppress(FarmError):
+                self._write(after)
 
     def _read(self) -> Register:
-        data = self._path.read_bytes() if self._path.exists() else None
-        return _decoded(f"arbiter {self._path}", self._mirror, data)
+        if self._unwritten is not None:
+            return self._unwritten
+        try:
+            return decode_register(self._mirror, read_slots(self._path)) if self._path.exists() else Register()
+        except ValueError as error:
+            step = "Delete it, and start the mirror again: this node writes it anew"
+            raise FarmError("the arbiter", f"its file {self._path} cannot be read: {error}", step) from error
+
+    def _write(self, register: Register) -> None:
+        before = self._read()
+        try:
+            write_slots(self._path, encode_register(self._mirror, register))
+        except OSError as error:
+            self._unwritten = before
+            step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and mend its disk"
+            cause = f"its file {self._path} cannot be written: {reason(error)}"
+            raise FarmError("the arbiter", cause, step) from error
+        self._unwritten = None
 
 
 class StoreArbiter:
@@ -114,16 +141,11 @@ class StoreArbiter:
                 return answer
 
     def _register(self, stored: StoredValue) -> Register:
-        return _decoded(f"register {self._name}", self._mirror, stored.data or None)
-
-
-def _decoded(name: str, mirror: bytes, data: bytes | None) -> Register:
-    """The register with this content. `data` is None if no node has claimed it yet. Raises FarmError."""
-    try:
-        return Register() if data is None else decode_register(mirror, data)
-    except ValueError as error:
-        step = "Find out what happened to it; then promote the right copy with --accept stale"
-        raise FarmError(name, f"it cannot be read: {error}", step) from error
+        try:
+            return decode_register(self._mirror, stored.data) if stored.data else Register()
+        except ValueError as error:
+            step = "Find out what happened to it; then promote the right copy with --accept stale"
+            raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
 
 
 def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:

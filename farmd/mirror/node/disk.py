@@ -11,8 +11,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from farmd.base import btrfs
-from farmd.base.durable import sync_folder, write_all
+from farmd.base.durable import write_all
 from farmd.base.errors import FarmError, Refused
+from farmd.base.slots import reserve
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
@@ -44,7 +45,9 @@ class RecordFile:
 
     def __init__(self, path: Path) -> None:
         """Open the file, or make it. Raises FarmError if the record is damaged."""
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_DSYNC, 0o600)
+        if not path.exists():
+            reserve(path, bytes(SLOT_BYTES), 2)
+        self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC, 0o600)
         data = os.pread(self._fd, 2 * SLOT_BYTES, 0)
         try:
             found = decode_slots(data)
@@ -52,9 +55,6 @@ class RecordFile:
             name = path.parent.name
             step = f"Bring this node back as a new one: `farmctl mirror remove {name}`, create it again, and start it"
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
-        if not data:
-            btrfs.overwrite_in_place(self._fd)
-            sync_folder(path.parent)
         self.record: MirrorRecord | None = found[0] if found else None
         self._counter = found[1] if found else 0
 

@@ -104,7 +104,7 @@ def own_register_after(register: Register, generation: Generation, node: NodeId)
 
 
 def encode_register(mirror: bytes, register: Register) -> bytes:
-    """The content of the register's file, which is replaced as a whole (write, sync, rename, sync the folder)."""
+    """The register as a file or a store keeps it."""
     generation = register.generation
     body = _FILE.pack(_MAGIC, _VERSION, generation.epoch, generation.tag, register.moves, register.holder, mirror)
     return body + _CRC.pack(zlib.crc32(body))
