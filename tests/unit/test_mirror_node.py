@@ -35,6 +35,7 @@ from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork
 from farmd.mirror.node.snapshot import CopySnapshot
+from farmd.mirror.node.status import _trouble
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
 from farmd.mirror.protocol.commands import (
@@ -42,7 +43,9 @@ from farmd.mirror.protocol.commands import (
     Command,
     Disconnect,
     MarkEverything,
+    MirrorEventType,
     OrderDone,
+    PublishEvent,
     ReadRegister,
     SendToPeer,
     StartServing,
@@ -65,6 +68,25 @@ def _agent(folder: Path) -> Agent:
     """A node that has nothing open but its record."""
     none = dict.fromkeys(("keys", "image"), None) | dict.fromkeys(("lock", "root", "receiver_folder"), -1)
     return Agent(CONFIG, folder, cast(AgentFiles, SimpleNamespace(**none, record=RecordFile(folder / "record"))))
+
+
+def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path: Path) -> None:
+    (tmp_path / "register.new").symlink_to("/dev/full")
+    claim = Claim(Generation(0, 0), Generation(1, 1), ClaimReason.ALONE)
+    cause = f"its file {tmp_path}/register cannot be written: No space left on device. Make room on its file system"
+
+    async def check() -> None:
+        agent = _agent(tmp_path)
+        await agent._ask_arbiter(ClaimRegister(claim, ordered=False))
+        agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node serves no more", {}))
+        await agent._ask_arbiter(ReadRegister())
+        assert cause in _trouble(agent, connected=False)
+        (tmp_path / "register.new").unlink()
+        await agent._ask_arbiter(ReadRegister())
+        assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
+        assert "promote the other node" in _trouble(agent, connected=True)
+
+    asyncio.run(check())
 
 
 class _Connection(Control):

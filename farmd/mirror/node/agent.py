@@ -63,6 +63,9 @@ _log = logging.getLogger(__name__)
 class Agent:
     """The core, the parts that do its work, and the loop between them."""
 
+    stepped_down = ""
+    """Why this node serves no more, until it has a role again."""
+
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config, self.folder, self.files = config, folder, files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
@@ -258,6 +261,8 @@ class Agent:
                 self.post(on.ClaimAnswered(command.claim, answer))
             else:
                 self.post(on.RegisterRead(await self.arbiter.read()))
+            if self._arbiter_trouble is not None and self.trouble == reason_and_file(self._arbiter_trouble):
+                self.trouble = ""
             self._arbiter_trouble = None
         except (OSError, FarmError) as error:
             if not isinstance(error, FarmError):
@@ -386,8 +391,7 @@ class Agent:
         return TimedOut("promote", cause, f"{silence.next_step}. This node is primary as soon as it answers")
 
     def _answer_order(self, command: do.OrderDone | do.OrderRefused) -> None:
-        order = command.order
-        mount_error = self._mount_error if isinstance(order, Promote) else None
+        order, mount_error = command.order, self._mount_error if isinstance(command.order, Promote) else None
         error = command.error if isinstance(command, do.OrderRefused) else mount_error
         self.promotion_times.end(order, error)
         answer = self._orders.get(id(order))
@@ -406,10 +410,9 @@ class Agent:
         self.old_application.note(command.kind)
         self.on_event(event)
         if command.kind is do.MirrorEventType.STEPPED_DOWN:
-            why = f" ({self.trouble})" if self.trouble else ""
-            self.trouble = f"{command.text}{why}; promote the other node, or this one when that is mended"
+            self.stepped_down = command.text
         elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
-            self.trouble = ""
+            self.trouble = self.stepped_down = ""
         _log.info("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:

@@ -50,7 +50,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "in_sync": in_sync,
         "why": agent.peer.barred or status.why + _snapshot_text(agent, status.phase),
         "barred": bool(agent.peer.barred),
-        "trouble": why_unreachable(config, agent.folder) or agent.trouble or agent.peer.trouble,
+        "trouble": why_unreachable(config, agent.folder) or _trouble(agent, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "half_synced": status.record.half_synced,
@@ -81,6 +81,16 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
+
+
+def _trouble(agent: Agent, *, connected: bool) -> str:
+    """What went wrong last. A node that has stepped down also says why, and what to do now."""
+    if not agent.stepped_down:
+        return agent.trouble or agent.peer.trouble
+    step = "promote the other node, or this one when that is mended"
+    if not connected:
+        step = f"see that node {agent.config.other} runs; if it is down, promote this node when that is mended"
+    return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + f"; {step}"
 
 
 def _stream(stats: dict[str, Any]) -> dict[str, Any]:
