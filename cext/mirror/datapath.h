@@ -286,7 +286,8 @@ struct op *op_new(struct worker *worker);
 void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
-// dirty.c: reports what a change may touch, and waits until the activity log has that. No lock held.
+// dirty.c: reports what a change may touch, and waits until the activity log has that.
+// The caller may hold changes_lock for reading, but not stream_lock.
 void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 // Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or
 // after the change.

@@ -61,10 +61,12 @@ class Target:
             link = FrameSocket(ours)
             assert link.receive()[0] is Op.BITMAP
             try:
-                for frame in (*frames, (Op.SYNC, {"durable": False}, b""), (Op.ANSWER, {}, b"")):
+                for frame in (*frames, (Op.CONFIRM, {"durable": False}, b""), (Op.ANSWER, {}, b"")):
                     link.send(*frame)
                     link.flush()
-                self.answers = [link.answer()[0] for frame in (*frames, (Op.SYNC,)) if frame[0] in (Op.ASK, Op.SYNC)]
+                self.answers = [
+                    link.answer()[0] for frame in (*frames, (Op.CONFIRM,)) if frame[0] in (Op.ASK, Op.CONFIRM)
+                ]
             except FarmError:
                 pass  # it has hung up
             ended = self.process.wait_for("passed")

@@ -296,7 +296,7 @@ class ActivityLog:
 
     @property
     def hot_extents(self) -> int:
-        """How many extents would have to be compared if this node crashed now."""
+        """How many extents are hot."""
         return len(self._hot)
 
     @property

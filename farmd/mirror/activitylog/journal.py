@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
-A half holds one *edition*: a dump of the whole bitmap, then lines that change it. When the half is full, the next
-edition begins in the other half. The reader takes the newest half whose dump is intact, and applies its blocks up to
-the first bad one. No block is written twice in one edition, so a write that a crash interrupts spoils only its own
-block. No change relied on that block: the changes were still waiting for it.
+A half holds one *edition*: a dump of the whole bitmap, then lines that change it. The next edition begins in the other
+half when this one is three quarters full, or when the log needs a dump, as at each mount.
+
+The reader takes the newest half whose dump is intact, and applies its blocks up to the first bad one. No block is
+written twice in one edition, so a write that a crash interrupts spoils only its own block. No change relied on that
+block: the changes were still waiting for it.
 
 The writer must keep two promises. A change begins only when the block that names its extent is durable, *and all blocks
 before it*. A line that clears bits of an extent is written only when both disks have the same contents there.

@@ -2,8 +2,8 @@
 """Two settings decide when an operation returns to the application.
 
 The `AckGate`, set by the core, says whether the peer is needed at all. The `AckMode`, set by the administrator, says
-what the peer must have done. The data path applies both in `cext/mirror/stream.c`: the gate in `stream_change_locked`,
-the mode in `must_wait`.
+what the peer must have done. The agent turns the gate into the data path's `mirror_state`. In `cext/mirror/stream.c`,
+`stream_change_locked` acts on that state, and `must_wait` on the mode.
 """
 
 from __future__ import annotations

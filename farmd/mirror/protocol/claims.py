@@ -2,11 +2,12 @@
 """Claims the arbiter's register: to become primary, or to go on without the peer.
 
 A node writes a claim into its record before it sends the claim. While the claim is in the record, it is *open*: the
-register may have changed or not. The node repeats an open claim unchanged, also after a crash, and makes no other.
+register may have changed or not. The node makes no other claim then. A primary, or a node that is being promoted,
+repeats it unchanged. Any other node, as after a restart, only reads the register.
 
 A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is no longer being
-promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion
-(`_granted`).
+promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion. Only a
+forced claim begins its generation in any phase (`_granted`).
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ class StopServing:
 
 @dataclass(frozen=True, slots=True)
 class StartReceiving:
-    """Apply and acknowledge the data that the peer sends over this connection.
+    """Apply and acknowledge the data that the peer sends during this session, over its data connections.
 
     A resync from the log begins with what this node's own activity log names.
 

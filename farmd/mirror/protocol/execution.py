@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Carries out the administrator's orders, or refuses them with cause and next step. A refused order changes nothing."""
+"""Carries out the administrator's orders, or refuses them with cause and next step.
+
+An order that is refused at once changes nothing. A promotion or a swap can also be refused after it has begun.
+"""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.STARTING, MirrorPhase.WAITING): "activity log is read",
     (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "order to promote, or the peer has handed over",
     (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
-    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, another arbiter is asked, or a restore shows",
+    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, new arbiter, or this node proves restored",
     (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
     (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
     (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable",

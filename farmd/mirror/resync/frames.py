@@ -60,10 +60,10 @@ class Op(IntEnum):
     """The contents are complete: set the file's attributes now."""
     META = 12
     """Attributes of a directory. Sent last, because changes in the directory move its time."""
-    SYNC = 13
+    CONFIRM = 13
     """Answer with the paths at which an expected file was missing. `durable`: sync the disk first."""
     ANSWER = 14
-    """Target: the answer to ASK or SYNC. From the primary: the resync is over."""
+    """Target: the answer to ASK or CONFIRM. From the primary: the resync is over."""
     FAILED = 15
     """Target: it cannot go on; `text` says why."""
     NAMES = 16

@@ -56,7 +56,7 @@ class LogResyncTarget:
             Op.ZERO: self._make_hole,
             Op.END: self._end_file,
             Op.META: self._set_attributes,
-            Op.SYNC: self._sync,
+            Op.CONFIRM: self._sync,
         }
 
     def run(self, bitmap: Meta) -> None:

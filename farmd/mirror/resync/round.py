@@ -121,7 +121,7 @@ class RoundSender:
 
     def _wait_for_target(self, *, durable: bool) -> None:
         """Wait until the target has applied everything, and with `durable` synced its disk."""
-        self._link.send(Op.SYNC, {"durable": durable})
+        self._link.send(Op.CONFIRM, {"durable": durable})
         answer, _ = self._link.answer()
         with FieldsOf("an answer"):
             missing = [path_from(text, root=True) for text in answer["missing"]]
