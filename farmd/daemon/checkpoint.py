@@ -43,6 +43,7 @@ class ApplicationCheckpoint:
         """Run the services' checkpoint script, if there is one. Errors are ignored: the services may not run."""
         script = catalogue.checkpoint_script(self._services)
         if script and systemd.present():
+            script = f"({script}\n) || true"  # Otherwise the journal shows a failed unit.
             argv = systemd.unconfined(["sh", "-c", script], "farmd asks a database for a checkpoint", Path("/"), ())
             with suppress(FarmError, TimeoutError):
                 await command.run(argv, "See `journalctl`", _WITHIN_S)

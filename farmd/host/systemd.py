@@ -198,6 +198,7 @@ def _replaced(path: Path, text: str) -> bool:
             return False
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
+        path.chmod(0o644)  # systemd shows the settings to all users anyway, and warns of a stricter mode.
     except OSError as error:
         raise KernelError(str(path), f"it cannot be written: {reason(error)}", "See `systemctl cat`") from error
     return True

@@ -101,7 +101,7 @@ _SPECS = (
     Spec("farm_member_connections", MetricType.GAUGE, ("member",), "Connections to VIPs that live on a member."),
     Spec("farm_member_held_connections", MetricType.GAUGE, ("member",), "Those of them whose bucket has moved away."),
     # This server's mirrors.
-    Spec("farm_mirror_serving", MetricType.GAUGE, ("mirror",), "1 while applications can use a mirror that is to run."),
+    Spec("farm_mirror_serving", MetricType.GAUGE, ("mirror",), "1 while applications can use a mirror on either node."),
     Spec("farm_mirror_in_sync", MetricType.GAUGE, ("mirror",), "1 while both copies of a mirror are equal."),
     # This node's modules.
     Spec("farm_module_serving", MetricType.GAUGE, ("module",), "1 while this node has clients of a module."),

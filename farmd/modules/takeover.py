@@ -188,6 +188,8 @@ class TakeoverMachine:
     @property
     def obstacle(self) -> Obstacle:
         """What keeps the module from running here."""
+        if self.state is PairState.TAKING and self._refusal:
+            return self._refusal  # The promotion is only tried again.
         return Obstacle(self.why, self._way_out if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:

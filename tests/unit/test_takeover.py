@@ -196,6 +196,7 @@ def test_a_refusal_is_told_once_and_tried_again() -> None:
     assert node.after(RETRY_S / 2) == []
     assert node.machine.why == "this copy is stale"
     assert node.after(RETRY_S) == [MirrorVerb.PROMOTE]
+    assert node.machine.obstacle == Obstacle("this copy is stale"), "also while it is tried again"
     assert node.machine.answered(node.now_s, Obstacle("this copy is stale")) == []
 
 

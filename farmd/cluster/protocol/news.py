@@ -71,7 +71,8 @@ def _changes(state: State, before: View, view: View) -> None:
     for node in sorted(view.drained - before.drained):
         state.tell(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
     for node in sorted(before.drained - view.drained):
-        state.tell(EventType.MEMBER_READY, f"{state.name(node)} takes clients again", member=node, epoch=view.epoch)
+        does = "takes clients again" if node in view.members else "is no longer drained"
+        state.tell(EventType.MEMBER_READY, f"{state.name(node)} {does}", member=node, epoch=view.epoch)
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
     _hindered(state, before, view)
