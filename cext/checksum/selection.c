@@ -48,7 +48,7 @@ int selection_has(const struct selection *selection, const char *folder, const c
 	if (!selection->active || selection->everything || !*name)
 		return 1;
 	if (path_join(path, folder, name))
-		return 0;
+		return 1; // Its path is too long to look it up. Left out, it would pass for equal.
 	return hashset_has(&selection->paths, key_of(path, strlen(path))) || selection_has_above(selection, path);
 }
 
@@ -59,15 +59,14 @@ int selection_folders(const struct checksum_options *options, int (*each)(void *
 	char folder[PATH_BYTES];
 
 	for (; path < end; path += strlen(path) + 1) {
-		size_t length = strlen(path);
-		const char *slash;
+		// "a/b/" gives "a/b", the directory itself; "a/b" gives "a".
+		const char *slash = strrchr(path, '/');
+		size_t length = slash ? (size_t)(slash - path) : 0;
 
 		if (length >= PATH_BYTES)
 			continue;
-		memcpy(folder, path, length + 1);
-		// "a/b/" gives "a/b", the directory itself; "a/b" gives "a".
-		slash = strrchr(folder, '/');
-		folder[slash ? slash - folder : 0] = 0;
+		memcpy(folder, path, length);
+		folder[length] = 0;
 		if (each(context, folder))
 			return -1;
 	}

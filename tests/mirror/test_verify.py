@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.handles import scoped
 from tests.mirror.nodes import Failed, MirrorNode, TwoNodes, mutated
 from tests.mirror.test_resync import _load
 from tests.mirror.trees import differences
@@ -350,3 +351,17 @@ def test_a_missing_symbolic_link_is_not_blamed_on_the_primarys_disk() -> None:
         assert one.ctl("verify", code=3)["counters"]["errors"] == 0
         one.ctl("verify", "--repair")
         assert os.readlink(two.data / "link") == "elsewhere"
+
+
+def test_verify_does_not_call_equal_what_lies_too_deep_to_be_compared() -> None:
+    with TwoNodes("mvd") as nodes:
+        begin(nodes)
+        fd = os.open(nodes.one.data, os.O_RDONLY)
+        for _ in range(140):
+            with scoped(fd) as above:
+                os.mkdir("d" * 250, dir_fd=above)
+                fd = os.open("d" * 250, os.O_RDONLY, dir_fd=above)
+        os.close(fd)
+        result = nodes.one.ctl("verify", code=3)
+        assert not result["equal"]
+        assert [one["kind"] for one in result["findings"]] == ["unreadable"]
