@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -93,13 +94,22 @@ class Keys:
         return mutual(self.folder / CERTIFICATE, self.folder / KEY, self.folder / AUTHORITY, is_server=False)
 
     def server(self) -> ssl.SSLContext:
-        """TLS for the side that is called. The caller must have a certificate of the same authority."""
-        return mutual(self.folder / CERTIFICATE, self.folder / KEY, self.folder / AUTHORITY, is_server=True)
+        """TLS for the side that is called. The caller must have a certificate of the same authority.
+
+        Strangers may call, and reading the keys is slow. So all callers share one context, until a file changes.
+        """
+        found = [(self.folder / name).stat() for name in _FILES]
+        return _server(self.folder, tuple((each.st_ino, each.st_ctime_ns, each.st_size) for each in found))
 
     def for_data_path(self, peer: int) -> dict[str, str]:
         """The paths of the key files and the peer's name, as fields for an order to the data path's process."""
         files = {"certificate": CERTIFICATE, "key": KEY, "authority": AUTHORITY}
         return {what: str(self.folder / file) for what, file in files.items()} | {"peer_name": node_name(peer)}
+
+
+@lru_cache(maxsize=1)
+def _server(folder: Path, _versions: object) -> ssl.SSLContext:
+    return mutual(folder / CERTIFICATE, folder / KEY, folder / AUTHORITY, is_server=True)
 
 
 def _unreadable(path: Path) -> str:
