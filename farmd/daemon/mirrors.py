@@ -286,6 +286,8 @@ class Mirrors(Part):
             told = self._stopped(name)
             if wanted:
                 told["why"] = process.trouble or "farmd is starting it. If that lasts, see `farmctl events`"
+            if told["why"].endswith(("Read-only file system", "Input/output error")):
+                told["why"] += ". See `dmesg` and mend that disk. Until then only the other server can be primary"
         except FarmError as error:
             told = self._stopped(name) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from farmd.base.errors import KernelError, Refused, reason
+from farmd.base.errors import KernelError, Refused, reason_and_file
 from farmd.base.phrases import last_line_of
 from farmd.host import command, systemd
 
@@ -76,7 +76,7 @@ class PlainProcesses:
         try:
             self._running[program.unit] = _begin(program)
         except OSError as error:
-            cause = f"it cannot be started: {reason(error)}"
+            cause = f"it cannot be started: {reason_and_file(error)}"
             raise KernelError(program.unit, cause, "See the output of farmd") from error
 
     async def runs(self, program: LastingProcess) -> bool:
