@@ -6,6 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 #include "../exclude.h"
+#include "../lostwrite.h"
 #include "scan.h"
 
 int scan_open(int folder, const char *name)
@@ -35,6 +36,9 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 
 	if (fd < 0)
 		return skip(found, errno);
+	// A pass that reads the disk mends the lost write. It asks all the same, so that no later pass hears of it.
+	if (scan->will_write && lost_a_write(fd) && !run->options->from_disk)
+		run_fail(run, EIO, "an earlier write to %s failed: %s", entry->name, strerror(EIO));
 	if (run->options->from_disk)
 		read_past_cache(fd);
 	if (xattrs_read(fd, NULL, found->xattrs))

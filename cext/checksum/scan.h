@@ -11,6 +11,7 @@ struct scan {
 	struct memo *memo;
 	const char *folder;
 	struct digest folder_key;
+	int will_write; // this side is the target of a copying pass
 	// results
 	struct digest sum; // the digest of names, metadata, attributes and contents
 	uint64_t names;

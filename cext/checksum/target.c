@@ -20,6 +20,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	struct run *run = &target->run;
 	struct scan scan = {.run = run, .memo = &target->memo, .folder = job->folder, .stamps = scratch->out};
 
+	scan.will_write = target->writes;
 	if (job->is_equal) {
 		if (!run_stopping(run) && scan_stamps(&scan, run->options->root_fd, scratch) == 0)
 			memo_add(&target->memo, scratch->out);

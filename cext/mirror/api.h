@@ -136,6 +136,8 @@ void mirror_tls_close(struct mirror_tls *tls);
 // XXH3-128 of each `block` bytes of the file from `offset` on; `digests` has room for `count` of 16 bytes. Returns how
 // many blocks there were (the last may be short), or -errno.
 int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count, uint8_t *digests);
+// See lost_a_write() in ../lostwrite.h.
+int mirror_lost_a_write(int fd);
 // Makes a hole: the range reads as zeros, and the file's size stays. 0 or -errno.
 int mirror_punch(int fd, uint64_t offset, uint64_t length);
 

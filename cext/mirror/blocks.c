@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What a resync needs from C: digests of a file's blocks, and holes.
+// What a resync needs from C: digests of a file's blocks, lost writes, and holes.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -12,6 +12,7 @@
 #endif
 #include "api.h"
 #include "../bulk.h"
+#include "../lostwrite.h"
 
 int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count, uint8_t *digests)
 {
@@ -33,6 +34,11 @@ int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count
 	}
 	free(buffer);
 	return done;
+}
+
+int mirror_lost_a_write(int fd)
+{
+	return lost_a_write(fd);
 }
 
 int mirror_punch(int fd, uint64_t offset, uint64_t length)

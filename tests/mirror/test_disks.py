@@ -6,6 +6,7 @@ from __future__ import annotations
 import mmap
 import os
 import re
+import signal
 import subprocess
 import threading
 import time
@@ -15,7 +16,9 @@ from pathlib import Path
 
 import pytest
 
+from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK
@@ -71,6 +74,70 @@ def test_a_copy_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> N
         nodes.two.wait_in_sync()
         assert (nodes.one.data / "table").read_bytes() == TABLE
         assert on_disk(nodes.two.data / "table") == TABLE
+
+
+def lose_a_write(path: Path, node: MirrorNode) -> None:
+    """The disk of `node` fails a write that nobody has synced. Another program's syncfs gets the error."""
+    with sick(node):
+        with path.open("r+b", buffering=0) as file:
+            file.write(TABLE)
+        assert "Input/output" in subprocess.run(["sync", "-f", node.home], capture_output=True, text=True).stderr
+
+
+def kill_receiver(node: MirrorNode) -> None:
+    for pid in node.pids()[1:]:
+        os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("how", ["receiver killed", "stopped", "killed", "killed, and all is compared"])
+def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str) -> None:
+    with TwoNodes("eif", disks=DISKS, disk=VolatileDisk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "table", b"o" * len(TABLE))
+        lose_a_write(one.data / "table", two)
+        if how == "receiver killed":
+            kill_receiver(two)
+        elif how == "stopped":
+            two.ctl("stop")
+        else:
+            two.kill()
+        one.wait("told of it", lambda status: any(event["type"] == "mirror.alone" for event in status["events"]))
+        if "compared" in how:
+            (two.state / "m" / MUST_COMPARE_ALL).touch()
+        if how != "receiver killed":
+            two.start()
+        one.wait_in_sync()
+        two.wait_in_sync()
+        assert on_disk(two.data / "table") == TABLE
+
+
+def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None:
+    with TwoNodes("eig", disks=DISKS, disk=VolatileDisk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "table", b"o" * len(TABLE))
+        lose_a_write(one.data / "table", two)
+        one.kill()
+        two.wait("distrusted", lambda status: not status["consistent"])
+        assert "its disk failed a write" in two.refused("promote")
+
+
+def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> None:
+    with TwoNodes("eia", disks=DISKS, disk=VolatileDisk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "table", b"o" * len(TABLE))
+        two.ctl("stop")
+        lose_a_write(one.data / "table", one)
+        two.start()
+        # If the primary hears of the error only when its peer is in sync, it hands over by itself.
+        status = one.wait("told of it", lambda status: "swap" in status["trouble"] or status["role"] != "primary")
+        if status["role"] == "primary":
+            one.ctl("swap")
+        two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
+        assert not one.wait_in_sync()["trouble"]
+        assert on_disk(one.data / "table") == TABLE
 
 
 def test_verify_sees_what_the_disk_has() -> None:
@@ -171,6 +238,21 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
         subprocess.run(way_out[0].split(), check=True)
         assert not two.wait_in_sync()["trouble"]
         assert (two.wal / "file").read_bytes() == b"x"
+
+
+def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
+    with TwoNodes("erf") as nodes:
+        two = nodes.two
+        two.kill()
+        folder = two.state / "m"
+        (folder / WANTED).touch()
+        subprocess.run(["mount", "--bind", "-o", "ro", folder, folder], check=True)
+        try:
+            why = two.wait("told of it", lambda status: "Read-only" in status["why"])["why"]
+        finally:
+            subprocess.run(["umount", "--lazy", folder], check=True)
+        assert "/m/log: Read-only" in why
+        assert "mend that disk" in why
 
 
 def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> None:

@@ -64,11 +64,13 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
             waiting = program.submit(new.mkdir)
             time.sleep(2 * DEADLOCK_S)
             assert not waiting.done()
+            assert str(one.state) in one.wait("told of it", lambda status: "hangs" in status["trouble"])["trouble"]
         finally:
             run("fsfreeze", "--unfreeze", one.home)
         waiting.result(60)
         assert one.data_path_pid() == data_path
         equal(nodes, one)
+        assert "hangs" not in one.status()["trouble"]
 
 
 def nest(top: Path, depth: int) -> None:

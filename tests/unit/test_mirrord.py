@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError, Refused
+from farmd.base.handles import scoped
 from farmd.base.tls import unchecked
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, check, load, save
@@ -30,6 +31,7 @@ from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node import disk
 from farmd.mirror.node.arbiters import OperatorArbiter, StoreArbiter
+from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer, encode_register
 from farmd.mirror.protocol.events import Event
 from farmd.mirror.protocol.generation import BLANK, Generation
@@ -57,6 +59,21 @@ def _config(**changes: object) -> MirrorConfig:
     values = {"name": "db", "mirror": MIRROR.hex(), "node": 1, "directories": (Directory("/srv/db"),)}
     values |= {"listen": "192.0.2.1:7800", "peer": "192.0.2.2:7800"} | changes
     return MirrorConfig(**values)  # type: ignore[arg-type]
+
+
+def test_a_resync_does_not_end_well_if_the_disk_failed_after_it_was_read(tmp_path: Path) -> None:
+    """Another sync has got the error, so the last sync of the resync succeeds."""
+    journal = NodeJournal(tmp_path, MIRROR)
+    with scoped(disk.open_receiver_folder(tmp_path)) as root:
+        journal.watch_disk(root)
+        journal.distrust()
+        with pytest.raises(OSError, match="Input/output error"):
+            journal.sync(ends_resync=True)
+        journal.watch_disk(root)
+    journal.sync(ends_resync=True)
+    assert journal.is_untrusted
+    journal.clear()
+    assert not NodeJournal(tmp_path, MIRROR).is_untrusted
 
 
 def test_a_record_survives_a_torn_write(tmp_path: Path) -> None:
@@ -274,6 +291,15 @@ def _greet(caller: Keys, called: Keys) -> bool:
         except ssl.SSLError:
             return False
     return True
+
+
+def test_callers_share_one_tls_context_until_a_key_file_changes(tmp_path: Path) -> None:
+    ours, foreign = (make(tmp_path / folder, "db") for folder in ("ours", "foreign"))
+    called = Keys(ours[2])
+    assert called.server() is called.server()
+    assert _greet(Keys(ours[0]), called)
+    (foreign[2] / "ca.pem").replace(ours[2] / "ca.pem")
+    assert not _greet(Keys(ours[0]), called)
 
 
 def test_a_removed_server_loses_the_mirrors_too_and_nobody_else_does(tmp_path: Path) -> None:

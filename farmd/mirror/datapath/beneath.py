@@ -14,6 +14,8 @@ import errno
 import os
 import struct
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from farmd.base import libc
@@ -79,11 +81,27 @@ def open_part(root: int, name: bytes) -> int:
     return checked(library()[1].mirror_open_part(root, name))
 
 
+@contextmanager
+def file_systems(root: int) -> Iterator[list[int]]:
+    """A descriptor on the file system of `root`, or on that of each part. Raises OSError.
+
+    syncfs(2) on such a descriptor reports each write that fails from now on. On a descriptor that is opened later, it
+    is silent about a failure that any program's syncfs has reported already.
+    """
+    with ExitStack() as stack:
+        yield [stack.enter_context(scoped(open_part(root, name))) for name in parts(root) or [b"."]]
+
+
+def sync_each(opened: list[int]) -> None:
+    """syncfs(2) on these descriptors: what was written to their file systems is durable. Raises OSError."""
+    for fd in opened:
+        libc.call("syncfs", fd)
+
+
 def sync_file_system(fd: int) -> None:
-    """syncfs(2): what was written to the file system of `fd`, or to those of its parts, is durable. Raises OSError."""
-    for name in parts(fd) or [b"."]:
-        with scoped(open_part(fd, name)) as part:
-            libc.call("syncfs", part)
+    """Sync the file system of `fd`, or those of its parts. Raises OSError."""
+    with file_systems(fd) as opened:
+        sync_each(opened)
 
 
 def handle_of(fd: int, part: int = 0) -> bytes:

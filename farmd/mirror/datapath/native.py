@@ -53,6 +53,11 @@ def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
     return bytes(ffi.buffer(buffer, DIGEST_BYTES * done))
 
 
+def lost_a_write(fd: int) -> bool:
+    """Whether the disk has failed a write to this file that no fsync of it has reported. Linux says so once."""
+    return bool(library()[1].mirror_lost_a_write(fd))
+
+
 def punch(fd: int, offset: int, length: int) -> None:
     """Free a range of bytes, which then reads as zeros. The file's size stays. Raises OSError."""
     checked(library()[1].mirror_punch(fd, offset, length))

@@ -102,7 +102,7 @@ class Agent:
         self.snapshot.on_lost = lambda why: self.publish_event(
             do.PublishEvent(do.MirrorEventType.SNAPSHOT_LOST, f"this copy: {why}", {})
         )
-        self.journal = NodeJournal(folder, mirror, tuple(config.exclude))
+        self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
         self._children = children = SpareChild(root, files.lock, files.receiver_folder)
         self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
         self.secondary = SecondarySide(config, files, children.take, self.peer, self.journal, self.snapshot)
@@ -235,11 +235,10 @@ class Agent:
     async def _recover(self) -> None:
         """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
         with contextlib.suppress(OSError):
-            await asyncio.to_thread(self.journal.sync, self.files.root)
+            await asyncio.to_thread(self.journal.sync)
         if self.journal.is_untrusted:
             self._post_disk_failed()
-        usable = self.journal.recover(is_new=self.files.record.record is None)
-        self.post(on.Recovered(log_usable=usable))
+        self.post(on.Recovered(log_usable=self.journal.recover(is_new=self.files.record.record is None)))
         self._post_if_unchanged()
 
     def _persist(self, command: do.Persist) -> None:
@@ -306,7 +305,7 @@ class Agent:
     async def _sync_received(self) -> None:
         """Sync what this node received before its promotion. The activity log must cover it until then."""
         try:
-            await asyncio.to_thread(self.journal.sync, self.files.root)
+            await asyncio.to_thread(self.journal.sync)
         except OSError:
             self._post_disk_failed()
             return
@@ -318,7 +317,8 @@ class Agent:
 
     def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
-        if (before := self.snapshot.untouched_record) is not None:
+        before = self.snapshot.untouched_record
+        if before is not None and (before.was_primary or not self.journal.is_untrusted):  # as the core's DiskFailed
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 
     @property
@@ -350,7 +350,7 @@ class Agent:
 
     async def _flush(self, number: int) -> None:
         try:
-            await asyncio.to_thread(self.journal.sync, self.files.root)
+            await asyncio.to_thread(self.journal.sync, ends_resync=self.secondary.receiving)
             self.post(on.Flushed(number))
         except OSError as error:
             self.post(on.LocalFailure(f"the disk cannot be synced: {reason_and_file(error)}"))

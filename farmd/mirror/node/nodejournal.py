@@ -7,17 +7,19 @@ other times the agent itself reads and replaces it, as the core commands.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
 import os
-from contextlib import suppress
+import threading
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
-from farmd.mirror.datapath.beneath import sync_file_system
+from farmd.mirror.datapath.beneath import file_systems, sync_each
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 
@@ -42,10 +44,11 @@ from the disk and made it equal.
 class NodeJournal:
     """One node's journal and flag files. What a method writes is durable on return. Every method may raise OSError."""
 
-    def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = ()) -> None:
+    def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = (), root: int = -1) -> None:
         """A journal that was made with other `excluded` patterns counts as damaged.
 
         Such a journal lacks the changes to files that were excluded then and are replicated now.
+        `root` is the copy, which `sync` needs; -1: none.
         """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
@@ -53,6 +56,26 @@ class NodeJournal:
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
         self.logs_unsynced = False
         """The journal says "everything" only because this node has not synced what it received as secondary."""
+        self._opened, self._file_systems = ExitStack(), list[int]()
+        self._syncing = threading.Lock()
+        """A descriptor reports a failure to one caller only. The next caller must find the copy flagged."""
+        self._has_failed = False
+        """Says what the file UNTRUSTED says, also if there was no room to make that file."""
+        self._has_failed_anew = False
+        """The disk has failed a write since `watch_disk`."""
+        if root >= 0:
+            self.watch_disk(root)
+
+    def watch_disk(self, root: int) -> None:
+        """From now on `sync` notices each write that the copy's disk fails, also if another program hears of it first.
+
+        Call this again before a pass that reads the whole copy from the disk: that pass mends what failed before.
+        """
+        with self._syncing:
+            opened = ExitStack()
+            self._file_systems, self._has_failed_anew = opened.enter_context(file_systems(root)), False
+            self._opened.close()
+            self._opened = opened
 
     def recover(self, *, is_new: bool) -> bool:
         """Return whether the journal names all differences. A new node (`is_new`) gets an empty one."""
@@ -75,20 +98,29 @@ class NodeJournal:
         clear(self.path, self.owner)
         self.logs_unsynced = False
         self.clear_must_compare_all()
-        if self.is_untrusted:
+        self._has_failed = self._has_failed_anew = False
+        if os.path.lexists(self._untrusted):
             self._untrusted.unlink()
             sync_folder(self._untrusted.parent)
 
-    def sync(self, root: int) -> None:
-        """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on."""
-        try:
-            sync_file_system(root)
-        except OSError:
-            self.distrust()
-            raise
+    def sync(self, *, ends_resync: bool = False) -> None:
+        """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
+
+        With `ends_resync` it also raises for an earlier failure that the resync has not mended. Otherwise: 1. a resync
+        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends, and removes the flag.
+        """
+        with self._syncing:
+            try:
+                sync_each(self._file_systems)
+                if ends_resync and self._has_failed_anew:
+                    raise OSError(errno.EIO, os.strerror(errno.EIO))
+            except OSError:
+                self.distrust()
+                raise
 
     def distrust(self) -> None:
         """Flag the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
+        self._has_failed = self._has_failed_anew = True
         with suppress(FileExistsError):  # Any file of that name counts. Do not open it: the receiver may be hostile.
             os.mknod(self._untrusted)
         for memo in self._untrusted.parent.glob("checksum*"):
@@ -98,7 +130,7 @@ class NodeJournal:
     @property
     def is_untrusted(self) -> bool:
         """Whether the disk may lack data that the page cache shows."""
-        return os.path.lexists(self._untrusted)
+        return self._has_failed or os.path.lexists(self._untrusted)
 
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""

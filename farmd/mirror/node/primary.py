@@ -269,7 +269,9 @@ class PrimarySide:
 
     async def stats(self) -> Message:
         """Return the data path's counters; empty if nothing is mounted."""
-        self.last_stats = dict((await self._do_if_mounted("stats")).get("stats", {}))
+        self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
+        if (answer := await self._do_if_mounted("stats")) or not self._mounted:
+            self.last_stats = dict(answer.get("stats", {}))
         return self.last_stats
 
     # ---- what a resync needs ----

@@ -182,7 +182,7 @@ class SecondarySide:
 
     async def _sync(self) -> None:
         try:
-            await asyncio.to_thread(self._journal.sync, self._root)
+            await asyncio.to_thread(self._journal.sync)
         except OSError:  # Linux reports a failed write only once, so `sync` has flagged the copy as untrusted.
             self.on_failed_disk()
 
@@ -257,6 +257,8 @@ class SecondarySide:
             order["reads"] = Reads.CONTENTS
 
         async def begin() -> None:
+            if order["from_disk"]:
+                await asyncio.to_thread(self._journal.watch_disk, self._root)
             child = await self._receiver(changes=changes)
             for part in names:
                 await child.do("names", token=token, paths=part)
@@ -264,6 +266,8 @@ class SecondarySide:
 
         answer = await self._answer_after(token, sock, begin)
         self._is_read_from_disk |= order["from_disk"] and "error" not in answer
+        if changes:
+            self._distrust_if_failed(answer)
 
     async def _receive_resync(self, sock: socket.socket, message: Message) -> None:
         """Receive a resync from the primary's log."""
@@ -276,10 +280,11 @@ class SecondarySide:
                 order = {"root": self._root} | self._common_arguments(message["token"])
                 await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
 
-        answer = await self._answer_after(message["token"], sock, begin)
+        self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
+
+    def _distrust_if_failed(self, answer: Message) -> None:
+        """Flag the copy if a resync has met a bad block or a lost write. The next one then reads the whole disk."""
         if os.strerror(errno.EIO) in answer.get("error", ""):
-            # Every resync from the log would fail at the same bad block. So flag the copy: the next resync then
-            # compares everything, and overwrites that block.
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -50,7 +51,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "in_sync": in_sync,
         "why": agent.peer.barred or status.why + _snapshot_text(agent, status.phase),
         "barred": bool(agent.peer.barred),
-        "trouble": why_unreachable(config, agent.folder) or _trouble(agent, connected=status.connected),
+        "trouble": _disk_trouble(agent, in_sync=in_sync) or _trouble(agent, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "half_synced": status.record.half_synced,
@@ -91,6 +92,24 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
     if not connected:
         step = f"see that node {agent.config.other} runs; if it is down, promote this node when that is mended"
     return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + f"; {step}"
+
+
+def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
+    """What is wrong with this node's disks now; "" if nothing is known."""
+    if (unreachable := why_unreachable(agent.config, agent.folder)) or not agent.primary.is_mounted:
+        return unreachable
+    silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
+    if silent_s > agent.config.peer_timeout_s:
+        return (
+            f"the data path has not answered for {silent_s:.0f} s, and writes may wait for it. "
+            f"See whether the disk of {agent.folder} hangs (`dmesg`)"
+        )
+    if in_sync and agent.journal.is_untrusted:
+        return (
+            "this node's disk has failed a write, and may lack data that programs still see. "
+            f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
+        )
+    return ""
 
 
 def _stream(stats: dict[str, Any]) -> dict[str, Any]:

@@ -19,8 +19,7 @@ from farmd.base.errors import PeerError
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inodepaths import join
 from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.native import DIGEST_BYTES, digest_blocks, excludes, punch
+from farmd.mirror.datapath.native import DIGEST_BYTES, digest_blocks, excludes, lost_a_write, punch
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 
@@ -43,6 +42,7 @@ class LogResyncTarget:
         self._folder: tuple[bytes, int] | None = None
         self._file: tuple[int, Meta] | None = None
         self._missing: list[str] = []
+        self._file_systems: list[int] = []
         self._acts: dict[Op, Callable[[Meta, bytes], None]] = {
             Op.REMOVE: self._remove_path,
             Op.FOLDER: self._make_folder,
@@ -64,7 +64,8 @@ class LogResyncTarget:
         self._link.send(Op.BITMAP, bitmap)
         self._link.flush()
         try:
-            self._apply_all()
+            with beneath.file_systems(self._root) as self._file_systems:
+                self._apply_all()
         except PeerError:
             raise
         except Exception as error:  # a hostile frame may raise anything
@@ -221,7 +222,7 @@ class LogResyncTarget:
     def _sync(self, meta: Meta, _: bytes) -> None:
         self._end_file({}, b"")
         if meta.get("durable"):
-            sync_file_system(self._root)
+            beneath.sync_each(self._file_systems)
         missing, self._missing = self._missing, []
         self._answer({"missing": missing})
 
@@ -282,14 +283,22 @@ class LogResyncTarget:
                 return self._open_or_make(path, names)
             st = self._stat(path)
             if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink == names:
-                return beneath.open_below(self._root, path, os.O_RDWR)
+                return self._open_existing(path)
         return None
+
+    def _open_existing(self, path: bytes) -> int:
+        """Open a regular file. Raises EIO if the page cache may show other contents than the disk has."""
+        fd = beneath.open_below(self._root, path, os.O_RDWR)
+        if lost_a_write(fd):
+            os.close(fd)
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return fd
 
     def _open_or_make(self, path: bytes, names: int) -> int:
         """Open the regular file at `path`, or make it. If the file there has more than `names` links, replace it."""
         st = self._stat(path)
         if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= names:
-            return beneath.open_below(self._root, path, os.O_RDWR)
+            return self._open_existing(path)
         self._clear(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         return os.open(_name(path), flags, 0o600, dir_fd=self._parent(path))
