@@ -289,7 +289,7 @@ class ConfigurationApi(Part):
                 member = body.value("remove", str)
                 for module in folder.check(files, self._keeper.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
-                        step = f"`farmctl replace {member}` gives another server its place, and the cluster new keys"
+                        step = f"Remove that module first. Or, if {member} is lost, run `farmctl replace {member}`"
                         raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)
                 without = farmtext.without_member(files.farm_toml, member)
                 modules = without_weights(files.modules, {member})

@@ -13,7 +13,7 @@ Address = IPv4Address | IPv6Address
 
 MAX_GROUPS = 128
 MAX_SHARED_GROUPS = 17
-"""Groups that several nodes serve at once: the owners of all groups travel in one datagram."""
+"""Groups that several nodes serve at once: the owners of all groups travel in one message."""
 MAX_VIPS = 256
 MAX_RULES = 1000
 
