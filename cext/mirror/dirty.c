@@ -7,8 +7,9 @@
 // everything that coarse events named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was truncated, renamed or got
-// a further name. They come in addition while the peer is away, and no change waits for them. If this node did not
-// crash, a resync sends only what the fine events name.
+// a further name. They come in addition while the peer is away, and no change waits for them. A resync sends what
+// the fine events name, and the attributes, whole files and names that coarse events named while the peer was away. It
+// also compares the extents that were hot when the peer was lost.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name

@@ -221,7 +221,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
         assert "0 files differ, 1 could not be compared" in said
         assert "`farmctl mirror swap m`" in said
         verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
-        assert verdicts == ["1 names could not be compared; of the others, 0 blocks or names differ"]
+        assert verdicts == ["1 names could not be compared; of the others, 0 differences"]
 
         error = one.ctl("resync", code=3)["stderr"].partition("resync of m")[2]
         assert "the first is table" in error

@@ -35,7 +35,7 @@ class ExtentState(StrEnum):
     CLEAN = "clean"
     """The log does not name it."""
     HOT = "hot"
-    """The journal has a coarse mark for the extent, so changes in it need not wait for the journal."""
+    """It has had a coarse event and was not cooled since, so changes in it need not wait for the journal."""
     DIRTY = "dirty"
     """It is not hot, and the log names blocks of it that the next round of a resync takes."""
     TAKEN = "taken"

@@ -318,7 +318,7 @@ class Agent:
     def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
         before = self.snapshot.untouched_record
-        if before is not None and (before.was_primary or not self.journal.is_untrusted):  # as the core's DiskFailed
+        if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `_on_disk_failed`
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 
     @property

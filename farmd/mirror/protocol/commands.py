@@ -2,8 +2,9 @@
 """What the core tells its agent (`farmd.mirror.node`) to do.
 
 The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
-on return" is on the disk before the next command begins. Other commands only start some work, and the next command does
-not wait for that work. An event tells the core when it has ended (`farmd.mirror.protocol.events`).
+on return" is on the disk before the next command begins. A command that names an event for its end
+(`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Every other command has taken
+effect before the next begins. Safety rests on that: the receiver must be gone before the directory is mounted.
 """
 
 from __future__ import annotations

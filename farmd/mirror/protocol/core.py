@@ -286,7 +286,7 @@ class MirrorCore:
             return
         state.disk_failed = True
         if state.record.was_primary or not state.record.consistent:
-            return
+            return  # A former primary stays consistent: it may have the only copy of its last writes.
         state.persist(consistent=False)
         state.publish(
             MirrorEventType.DISK_FAILED,
@@ -348,7 +348,7 @@ class MirrorCore:
 
 
 def _verdict(ended: VerifyEnded) -> str:
-    differ = f"{ended.differences} blocks or names differ"
+    differ = f"{ended.differences} differences"
     if ended.not_compared:
         return f"{ended.not_compared} names could not be compared; of the others, {differ}"
     return differ if ended.differences else "both copies are equal"

@@ -101,7 +101,7 @@ class ServingEnded:
 
 @dataclass(frozen=True, slots=True)
 class VerifyEnded:
-    """A Verify ended. `differences` counts the blocks or names that differ."""
+    """A Verify ended. `differences` counts the findings (a name, and how it differs); 0 after a repair."""
 
     session: int
     differences: int
