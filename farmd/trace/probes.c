@@ -191,6 +191,12 @@ static inline int is_filter(u64 where)
 	return FILTER_CODE;
 }
 
+// Where the kernel frees a packet that it has only made up, to answer a question about a route.
+static inline int is_question(u64 where)
+{
+	return QUESTION_CODE;
+}
+
 RAW_TRACEPOINT_PROBE(kfree_skb)
 {
 	u64 skb = ctx->args[0], packet;
@@ -198,6 +204,8 @@ RAW_TRACEPOINT_PROBE(kfree_skb)
 
 	if (is_filter(ctx->args[1]))
 		return 0; // a verdict, which is seen at its source
+	if (is_question(ctx->args[1]))
+		return 0;
 	packet = read_u64(skb + SKB_HEAD) + read_u16(skb + SKB_NETWORK);
 	if (!ip_is_ours(packet) || !skb_is_here(skb))
 		return 0;

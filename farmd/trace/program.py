@@ -40,6 +40,8 @@ _FIELDS = {
     "SOCK_LOCAL_PORT": ("sock_common", "skc_num"),
     "SOCK_REMOTE_PORT": ("sock_common", "skc_dport"),
 }
+_QUESTIONS = ("inet_rtm_getroute", "inet6_rtm_getroute")
+"""These functions answer `ip route get`, as farmd asks each second. They make a packet up, and may drop it."""
 _FILTERS = ("do_xdp_generic", "netif_receive_generic_xdp", "veth_xdp_rcv_skb", "veth_xdp_rcv", "veth_poll")
 """The kernel's functions in which an XDP program runs on an skb (generic mode, and veth's native one), and from which
 the frames it drops are freed."""
@@ -84,6 +86,7 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
         "CLIENT_1": f"{value[1]}ULL",
         "EVENT_LIMIT": a_window(scope.events_per_s),
         "FILTER_CODE": _within(filters),
+        "QUESTION_CODE": _within(code_of(_QUESTIONS, symbols)),
     }
     return "".join(f"#define {name} {value}\n" for name, value in names.items()) + _SOURCE.read_text()
 
