@@ -109,8 +109,12 @@ def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer
     with TwoNodes("rsa", disks=DISKS) as nodes:
         one, two = nodes.nodes
         _restore_a_primary(nodes)
+        one.wait("aware of it", lambda status: "restored" in status["why"])
         two.ctl("stop")
         one.wait("alone", lambda status: not status["peer"]["connected"])
+        assert "restored to an earlier moment" in one.refused("promote")
+        one.ctl("stop")  # After a new start it has not met its peer.
+        one.start()
         one.ctl("promote")
         two.start()
         for node in nodes.nodes:
