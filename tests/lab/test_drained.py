@@ -176,6 +176,7 @@ def test_a_node_that_hears_nobody_can_leave(make_farm: MakeFarm) -> None:
     farm = make_farm()
     farm.lab.split([["node1", "node3"], ["node2"]])
     farm.wait("node2 has no lease", lambda: not farm.status("node2")["lease"]["valid"])
+    farm.wait("it hears nobody", lambda: [one["state"] for one in farm.status("node2")["members"]].count("failed") == 2)
     assert farm.lab.api("node2").leave(within_s=2).data["accepted"]
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None, seconds=PATIENCE_S)
     assert str(VIP) not in farm.lab.exec("node2", ["ip", "address"]).stdout
