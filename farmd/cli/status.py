@@ -76,7 +76,8 @@ def status(
     is marked `!!`, as for example a full disk is, or a database without a standby.
 
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 on a node that is drained, unwell
-    or a standby. HEARD is the time since a node's last heartbeat.
+    or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
+    last heartbeat.
     """
     if watch is not None:
         _watch(session, watch)

@@ -29,6 +29,7 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.inforce import check_members, check_newcomers, check_roll
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
+from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
@@ -375,12 +376,10 @@ class ConfigurationKeeper:
         """
         config = folder.check(files, self.farm_toml)
         if found := self._examine(config, is_agreed):
-            known: set[str] = set()
+            known: Collection[FarmError] = ()
             with suppress(FarmError):
-                known = {str(one) for one in self._examine(self.newest_config(), is_agreed)}
-            for one in found:
-                if str(one) not in known:
-                    raise one
+                known = self._examine(self.newest_config(), is_agreed)
+            raise_if_new(found, known)
         return config
 
     def _begin(self) -> None:

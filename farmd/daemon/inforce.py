@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.phrases import listed
@@ -26,10 +26,9 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
-from farmd.daemon.misfits import unusable_addresses
+from farmd.daemon.misfits import address_faults, raise_if_new
 from farmd.host import addresses, interfaces
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -121,23 +120,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
         wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
-    for error in lacking_addresses(edited, now.me.addresses):
-        raise error
-    known = set(map(str, unusable_addresses(now)))
-    for error in unusable_addresses(edited):
-        if str(error) not in known:
-            raise error
-
-
-def lacking_addresses(config: FarmConfig, known: Collection[Address] = ()) -> list[KernelError]:
-    """An error for each address that `config` gives this server, and that neither it nor `known` has."""
-    step = "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one"
-    there = {*addresses.places(), *known}
-    return [
-        KernelError(f"address {address}", f"{config.me.name} does not have it, so no node could reach it there", step)
-        for address in config.me.addresses
-        if address not in there
-    ]
+    raise_if_new(address_faults(edited), address_faults(now))
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
@@ -147,7 +130,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     if gone and not has_majority(before.voters, stay):
         cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
         step = (
-            "Take servers that run out one after the other, with `farmctl remove`. "
+            "Remove running servers one at a time, with `farmctl remove`. "
             "For servers that are gone for good or never existed, add --alone to `farmctl apply` or `remove`"
         )
         raise Refused("this change", cause, step)

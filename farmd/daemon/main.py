@@ -32,9 +32,9 @@ from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, lacking_addresses, reloaded, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.misfits import lacking_flood, unusable_addresses
+from farmd.daemon.misfits import address_faults, lacking_flood
 from farmd.daemon.openid import OpenIdDesk
 from farmd.daemon.people import People
 from farmd.daemon.planned import PlannedOrders
@@ -233,8 +233,7 @@ def _examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig |
     found = [] if keeps_farmd_out else list(setup.obstacles(config).values())
     try:
         if not keeps_farmd_out:
-            found += lacking_addresses(config)
-            found += unusable_addresses(config)
+            found += address_faults(config)
             found += lacking_flood(config, now or config)
         if config.me.role is Role.NODE:
             interfaces.facts(interfaces.for_clients(config))

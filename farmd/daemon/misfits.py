@@ -3,16 +3,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import FarmError, KernelError
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.host import interfaces
+from farmd.host import addresses, interfaces
 from farmd.joining import founding, frames
 
 
-def unusable_addresses(config: FarmConfig) -> Iterator[KernelError]:
-    """An error for each VIP that no host can have, and for each interface that has the virtual MAC as its own."""
+def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None:
+    """Raise the first fault that is not `known`. A fault of the present configuration must not block every change."""
+    old = set(map(str, known))
+    for fault in found:
+        if str(fault) not in old:
+            raise fault
+
+
+def address_faults(config: FarmConfig) -> Iterator[KernelError]:
+    """An error for each address that this server lacks, VIP that no host can have, and MAC that is taken."""
+    there = addresses.places()
+    for address in (one for one in config.me.addresses if one not in there):
+        cause = f"{config.me.name} does not have it, so no node could reach it there"
+        step = "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one"
+        yield KernelError(f"address {address}", cause, step)
     for vip in config.vips if config.filters else ():
         if cause := founding.why_reserved(vip):
             yield KernelError(f"VIP {vip}", cause, "Give an address that a server could have")
