@@ -38,7 +38,7 @@ ArbiterOption = Annotated[
 AckOption = Annotated[
     str,
     typer.Option(
-        "--ack", help="When a write returns: strict waits for the other node, barrier only in fsync, async never"
+        "--ack", help="What waits for the other node: strict: writes; barrier: only fsync and rename; async: nothing"
     ),
 ]
 ExcludeOption = Annotated[

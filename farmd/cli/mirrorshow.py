@@ -91,7 +91,7 @@ def _work(data: dict[str, Any]) -> list[str]:
         if data["dirty"]["more"]:
             lines.append(f"  to send     at least {changed}; the resync will compare everything")
         else:
-            lines.append(f"  to send     {changed} changed since the peer was lost, as far as this process knows")
+            lines.append(f"  to send     {changed} changed since the peer was lost, according to the activity log")
     if data["resync"]:
         lines.append(f"  resync      {bar(data)}")
         if data["pace"]:

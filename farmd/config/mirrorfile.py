@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node's settings for a mirror: `STATE/NAME/mirror.toml`, written by `farmctl mirror create`.
+"""One node's settings for a mirror: `mirror.toml` in the mirror's folder, such as `/var/lib/farmd/mirrors/NAME`.
 
-The folder also holds the node's record, its register, the records of compared files, and the socket of its agent. A
-mirror may have several directories, with one order of all writes, one state and one promotion. Then each directory has
-a name that is the same on both nodes. Its path may differ.
+farmd writes the file for `farmctl mirror create`, or for a module. The folder also holds the files of the mirror's
+agent (`farmd.mirror.node`).
+
+A mirror may have several directories, with one order of all writes, one state and one promotion. Then each directory
+has a name that is the same on both nodes. Its path may differ.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ SOCKET = "node.sock"
 IMAGE_FILE = "farmd.image"
 """Image mode: the only file in the replicated directory."""
 TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "trial-result"
-"""Between farmd and the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
+"""Files that farmd shares with the process that starts an application on a clone (`farmd.mirror.node.trial`)."""
 ACKS = ("strict", "barrier", "async")
 MIN_IMAGE_BYTES = 16 << 20
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
@@ -54,7 +56,7 @@ class Directory:
     image_bytes: int = 0
     """Image mode: the directory holds one file of this size, which the primary mounts over it. 0: file mode."""
     own_mount: bool = False
-    """The directory is a mount point. If nothing is mounted there, the agent does not start."""
+    """The directory was a mount point when the mirror was created. The agent starts only if it still is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +84,11 @@ class MirrorConfig:
     hold_s: float = 30.0
     """A primary steps down when neither the peer nor the arbiter has answered for this long. Suspended I/O fails."""
     freeze_s: float = 5.0
-    """The last round of a resync freezes changes for this long at most."""
+    """The last round of a resync, or a verify's second comparison, freezes changes for this long at most."""
     rate_bytes_s: int = 0
     """Limit for what resyncs send, in bytes per second; 0: none."""
     slowdown: float = 2.0
-    """A resync or verify slows down when applications' writes take this many times as long as without it; 0: never."""
+    """A resync, verify or diff slows down when writes take this many times as long as without it; 0: never."""
 
     @property
     def other(self) -> int:
@@ -262,7 +264,7 @@ def _pair_fault(one: Directory, other: Directory) -> tuple[str, str, str, str] |
 
 
 def overlap(path: str, other: str) -> str | None:
-    """How `other` lies to `path`: it "is the same as", "is below" or "holds" it. None if they share no files."""
+    """Where `other` lies, seen from `path`: it "is the same as", "is below" or "holds" it. None if neither."""
     one, two = PurePosixPath(path), PurePosixPath(other)
     if one == two:
         return "is the same as"
@@ -354,7 +356,8 @@ def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> Non
     """Write the settings to `folder`, which is made.
 
     Raises Refused if it has settings already: its record may belong to the only good copy. `replace_it` allows it, for
-    new settings of the same mirror. They count from the agent's next start.
+    new settings of the same mirror. A running agent adopts a new `peer` or `arbiter`; the other settings count from
+    its next start.
     """
     path = folder / FILE
     if path.exists() and not replace_it:

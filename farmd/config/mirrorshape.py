@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shape of `mirror.toml` for pydantic: keys, types and ranges, each entry taken by itself."""
+"""The shape of `mirror.toml` for pydantic: keys, types and ranges. `mirrorfile` checks the rest."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from farmd.config.farmshape import FilePath, Table
 
 MAX_DIRECTORIES = 32
 _LEFT_OUT: Any = None
-"""`MirrorConfig` and `Directory` say what counts then."""
+"""Marks a key that may be left out. Its default stands in `MirrorConfig` or `Directory`."""
 
 
 class DirectoryTable(Table):
@@ -25,7 +25,7 @@ class DirectoryTable(Table):
 
 
 class MirrorFile(Table):
-    """All of `mirror.toml`; the meaning of its keys stands at `farmd.config.mirrorfile.MirrorConfig`."""
+    """All of `mirror.toml`; `farmd.config.mirrorfile.MirrorConfig` explains its keys."""
 
     name: str
     mirror: str

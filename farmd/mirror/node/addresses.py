@@ -66,7 +66,7 @@ class AddressWatch:
             agent.arbiter = arbiters.make(agent.config, agent.folder, agent.files.keys)
             self._read_at_s = 0.0
             if agent.arbiter_silence() is not None:
-                agent.trouble = ""  # It said that the old arbiter does not answer.
+                agent.trouble = ""  # The trouble was that the old arbiter did not answer.
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")

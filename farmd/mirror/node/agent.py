@@ -82,7 +82,7 @@ class Agent:
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
-        """Tasks that run until the agent stops."""
+        """Tasks that are cancelled only when the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
         """Tasks that are cancelled when the peer is lost."""
         self._halted = False
@@ -166,7 +166,7 @@ class Agent:
         self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
-            # This copy's disk failed a write. The receiving process has left a flag file that says so.
+            # This copy's disk failed a write. If the receiving process saw that, it has only left a flag file.
             commands += self.core.handle(boot_ns(), on.DiskFailed(_LATE_WRITE_ERROR))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
@@ -318,7 +318,7 @@ class Agent:
     def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
         before = self.snapshot.untouched_record
-        if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `_on_disk_failed`
+        if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 
     @property

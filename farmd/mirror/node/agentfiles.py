@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what an agent works with: first its lock, then the backing directories below their covers, then its record."""
+"""Opens what an agent works with: first its lock, then its record, then the backing directories below their covers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class AgentFiles:
     """What an agent has open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Raises FarmError or OSError if the agent cannot start. Then `folder` has no backing directory mounted."""
+        """Raises FarmError or OSError if the agent cannot start. What it has mounted in `folder` is then unmounted."""
         self.keys = Keys(Path(config.keys)) if config.keys else None
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""

@@ -55,7 +55,7 @@ class OperatorArbiter:
         """Writes the file at once, so that it has its room before the disk is full."""
         self._path, self._mirror, self._me = path, mirror, me
         self._unwritten: Register | None = None
-        """What the register holds while its file cannot be written. After a restart, `follow` tells it again."""
+        """What the register holds while its file cannot be written. After a restart, `follow` rebuilds it."""
         with suppress(OSError, FarmError):
             self._write(self._read())
 
@@ -158,7 +158,7 @@ def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
         return StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), config.mirror, mirror, me)
     if kind == "file":
         path = Path(where)
-        if path.is_dir():  # As for the farm's third vote; each mirror has a file of its own there.
+        if path.is_dir():  # A shared folder, which may also hold a farm's third vote. Each mirror gets a file there.
             path /= config.mirror
         return StoreArbiter(FolderStore(path.parent), path.name, mirror, me)
     if kind != "operator":

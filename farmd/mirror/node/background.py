@@ -26,7 +26,7 @@ class Background:
         """
         if not self.is_over:
             raise ValueError(f"{self._what} goes on already")
-        self.wait()  # the previous thread has ended its work, and exits at once
+        self.wait()  # the previous thread exits soon: its work has ended, or the owner has aborted it
         self._thread = threading.Thread(target=self._run, args=(work, *map(os.dup, fds)))
         self.is_over = False
         self._thread.start()

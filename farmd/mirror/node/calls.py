@@ -61,7 +61,9 @@ class AgentCalls:
     async def _is_replaced(self) -> bool:
         """Whether this copy is not primary any more, or the register says that the peer has taken over.
 
-        In the second case this node disconnects the peer. It then claims the register, is denied, and steps down.
+        In the second case this node disconnects the peer. A primary then claims the register, is denied, and steps
+        down.
+
         A copy that follows the new primary already has the register's generation, so only its role shows the takeover.
         """
         agent = self._agent
@@ -78,11 +80,11 @@ class AgentCalls:
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
 
-        Clients reach the peer, not this node. The peer has asked this node's farmd to end the application, but that has
-        not happened.
+        With `force`: clients reach the peer, not this node. The peer has asked this node's farmd to end the
+        application, and got no answer.
 
-        Without `force`, hand over only if no program uses the files. The peer asks without `force` in case farmd does
-        not run here and the application has already ended.
+        Without `force`, hand over only if no program uses the files. The peer asks so if no farmd manages the module
+        here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             await self._carry_out("swap", {"force": force})
@@ -219,4 +221,4 @@ _DONE = {
     "verify": "",
     "diff": "",
 }
-"""All orders, each with the text that says it is done."""
+"""All orders, each with the text that says it is done. `verify` and `diff` have none: they answer at their start."""

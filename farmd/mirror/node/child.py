@@ -30,7 +30,10 @@ _log = logging.getLogger(__name__)
 
 
 class ChildProcess:
-    """One child process. `do` gives it an order. `on_event` gets its events; the last one is {"type": "gone"}."""
+    """One child process. `do` gives it an order, and `on_event` gets its events.
+
+    If the child ends before the agent calls `end`, the last event is {"type": "gone"}.
+    """
 
     def __init__(self, process: subprocess.Popen[bytes], line: Line) -> None:
         self._process, self._line = process, line

@@ -39,7 +39,7 @@ class DirectoryClone:
     def __init__(self, source: Path, place: Path) -> None:
         """Make the empty folder `place`. Raises OSError. Call `check_room` before the first round."""
         self._source, self.place = source, place
-        # Files share blocks only within one file system. If `source` is a mount point, `place` is on another.
+        # Files share blocks only within one file system. If the replicated directory has its own, `place` is not on it.
         self.shares = can_share(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
         """For each path: the inode number, type and ctime that it had when it was copied. ctime -1: copy it again."""
@@ -147,7 +147,7 @@ def _copy_pieces(old: int, new: int, places: Iterable[int]) -> None:
 
 
 def check_room(clones: Sequence[DirectoryClone]) -> None:
-    """Raises Refused if a disk has no room for all copies on it together."""
+    """Raises Refused if a disk has no room for all clones on it together."""
     needed = Counter[int]()
     for clone in clones:
         device = clone.place.stat().st_dev
@@ -168,7 +168,7 @@ def _is_one_file_system(source: Path, place: Path) -> bool:
 
 
 def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
-    """Share the source's blocks if possible. Otherwise write only blocks that differ, so that holes stay holes."""
+    """With `shares`, share the source's blocks. Otherwise write only blocks that differ, so that holes stay holes."""
     with source.open("rb", buffering=0) as old, open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
             if btrfs.has(old.fileno()) and not os.fstat(new.fileno()).st_size:

@@ -23,10 +23,13 @@ class DeadlockWatch:
     def __init__(self, pid: int) -> None:
         self._tasks = Path(f"/proc/{pid}/task")
         self._looks: dict[tuple[str, str], int] = {}
-        """For each sleep on a lock: in how many looks no thread was at work."""
+        """For each present sleep on a lock: how many calls of `look` during that sleep found no thread at work.
+
+        The key is the thread's id and its count of context switches. That count changes when the thread sleeps anew.
+        """
 
     def look(self) -> int:
-        """Return the longest present sleep on a lock, counted in calls that found no thread at work."""
+        """Call this once a second. Returns for how many seconds a thread has slept on a lock while no thread worked."""
         sleeps, is_at_work = [], False
         with suppress(OSError):  # A thread has ended. Then the process was not idle.
             for thread in self._tasks.iterdir():

@@ -22,9 +22,10 @@ from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECEIVER_FOLDER = "receiver"
-"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and flag files.
+"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and two files.
 
-A hostile receiver can put anything there. So others follow no name in it, and open its files only by `open_regular`.
+The files are `untrusted` (see `nodejournal`) and `before` (see `snapshot`). A hostile receiver can put anything there.
+So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""

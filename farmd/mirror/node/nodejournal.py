@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The journal (the activity log's file) of a node that has nothing mounted, and two flag files beside it.
+"""The journal (the activity log's file) of a node that has nothing mounted, and the node's two flag files.
 
 While the directory is mounted, the data path's process writes the journal (`farmd.mirror.activitylog.logkeeper`). At
 other times the agent itself reads and replaces it, as the core commands.
@@ -58,7 +58,7 @@ class NodeJournal:
         """The journal says "everything" only because this node has not synced what it received as secondary."""
         self._opened, self._file_systems = ExitStack(), list[int]()
         self._syncing = threading.Lock()
-        """A descriptor reports a failure to one caller only. The next caller must find the copy flagged."""
+        """One thread syncs at a time. Linux reports a failure only once, so the next thread must find the flag set."""
         self._has_failed = False
         """Says what the file UNTRUSTED says, also if there was no room to make that file."""
         self._has_failed_anew = False
@@ -159,7 +159,7 @@ class NodeJournal:
         try:
             bitmap = load(self.path, self.owner)
         except JournalDamaged:
-            return  # it says "everything" already
+            return  # a damaged journal counts as "everything" already
         if not bitmap.everything:
             bitmap.everything = True
             clear(self.path, self.owner, bitmap)

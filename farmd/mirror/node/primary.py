@@ -43,7 +43,7 @@ _LOOK_S = 1.0
 IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_IDLE_WAIT_S = 1.0
-"""As IDLE_WAIT_S, for an order with `force`: the application has ended, but a person may still work there."""
+"""As IDLE_WAIT_S, for an order with `force`. Programs may then still have files open, such as a person's shell."""
 
 
 class PrimarySide:
@@ -80,7 +80,7 @@ class PrimarySide:
         self.idle_wait_s = IDLE_WAIT_S
         """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
-        """What `stats` returned last."""
+        """What `stats` returned last. While the data path owes an answer, `unanswered_since_s` says since when."""
 
     @property
     def data_path_pid(self) -> int | None:
@@ -185,7 +185,7 @@ class PrimarySide:
         while True:
             await asyncio.sleep(_LOOK_S)
             try:
-                with contextlib.suppress(Refused):  # status tells of it
+                with contextlib.suppress(Refused):  # the status shows the reason (`peer.barred`)
                     await self.keep_covered()
                 for path in await self._mount_again():
                     text = f"{path} was unmounted by somebody while this node is primary; it is mounted again"
@@ -194,7 +194,7 @@ class PrimarySide:
                 self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused if programs still work in the backing directory.
+        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, or if programs work below a cover.
 
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
         everything and ends; 2. the programs go on writing to the backing directory, while both copies count as equal.
@@ -268,7 +268,7 @@ class PrimarySide:
                 await self._child.do("may-forget", number=number)
 
     async def stats(self) -> Message:
-        """Return the data path's counters; empty if nothing is mounted."""
+        """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
         self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
         if (answer := await self._do_if_mounted("stats")) or not self._mounted:
             self.last_stats = dict(answer.get("stats", {}))
@@ -334,7 +334,7 @@ class PrimarySide:
         return result
 
     async def pace(self, rate_bytes_s: int) -> None:
-        """Limit how fast the running resync sends; 0: no limit."""
+        """Limit how fast a running resync from the log sends; 0: no limit."""
         await self._do_if_mounted("pace", rate_bytes_s=rate_bytes_s)
 
     async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:

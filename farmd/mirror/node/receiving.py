@@ -3,12 +3,12 @@
 
 Orders:
 
-- `confine`: from now on the process can write only to the copy and its own folder. It may carry a pipe, which
-  becomes its standard output and error.
+- `confine`: from now on the process can write only to the copy and its own folder. The order may carry a pipe, which
+  becomes the process's standard output and error.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
-- `receive-resync`: receive a resync from the primary's log. It carries a file with what this node's own log names,
-  because a confined process cannot read the journal.
+- `receive-resync`: receive a resync from the primary's log. The order carries a file with what this node's own log
+  names, because a confined process cannot read the journal.
 - `receive`: apply the stream of changes. `pause` pauses the stream for some milliseconds. `written` answers
   where the stream has written since the last such order.
 

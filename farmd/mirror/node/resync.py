@@ -85,7 +85,7 @@ class Resync:
         self._found: dict[int, list[Difference]] = {}
         self._checksum_pass: ChecksumPass | None = None
         self._rate = self.ceiling_bytes_s = config.rate_bytes_s
-        """The administrator's limit; 0: none."""
+        """`ceiling_bytes_s` is the administrator's limit. `_rate` is the present limit, which `pace` sets. 0: none."""
         self.running: RunningWork | None = None
         self.last: dict[str, Any] | None = None
         """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""

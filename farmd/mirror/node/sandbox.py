@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sandbox in which a trial starts a database on a clone. The database cannot affect anything outside.
+"""The sandbox in which a trial starts a database on a clone. It keeps the database from real files and the network.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
 clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.

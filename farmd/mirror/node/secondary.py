@@ -97,7 +97,7 @@ class SecondarySide:
         self.receiving = False
         """The core allows the primary to change this copy."""
         self.on_failed_disk: Callable[[], None] = lambda: None
-        """Called if the primary was lost and syncing the data received from it has failed."""
+        """Called if receiving has stopped, and syncing the received data has failed."""
         self._lacked_room = False
         """The last pass or resync has found the disk full."""
         self._is_read_from_disk = False
@@ -147,7 +147,7 @@ class SecondarySide:
     async def pause(self, ms: int) -> None:
         """Let the primary's changes wait for `ms` milliseconds, so that this copy stays as it is; 0: go on at once.
 
-        Raises Refused if this copy does not follow a primary, or something else changes it.
+        Raises Refused without a stream, or during a pass or resync.
         """
         await self._following().do("pause", ms=ms)
 
@@ -169,7 +169,7 @@ class SecondarySide:
         return self._child
 
     def begin_stopping(self) -> None:
-        """The primary is gone: begin to end the child, and to sync what came from it.
+        """The primary is lost, or receiving stops: begin to end the child, and to sync what the child has written.
 
         Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must
         wait for the sync.
@@ -283,7 +283,7 @@ class SecondarySide:
         self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
 
     def _distrust_if_failed(self, answer: Message) -> None:
-        """Flag the copy if a resync has met a bad block or a lost write. The next one then reads the whole disk."""
+        """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
         if os.strerror(errno.EIO) in answer.get("error", ""):
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
@@ -302,7 +302,7 @@ class SecondarySide:
             del self._outcomes[token]
             self.progress = None
         if "error" in answer:
-            folder = self._receiver_folder  # The cage knows it only by its descriptor.
+            folder = self._receiver_folder  # The confined child knows this folder only by its descriptor.
             answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             _log.warning("a pass or resync ended early: %s", answer["error"])
             self._make_room_if_full(answer["error"])

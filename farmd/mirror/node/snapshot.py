@@ -2,7 +2,7 @@
 """A snapshot of a secondary's copy from before a resync. During the resync the copy mixes old and new files.
 
 If the primary is lost during the resync, `promote --accept stale` restores the copy from its snapshot. The snapshot
-lies beside the replicated directory, in `.NAME.farmd-snapshot`, until the resync ends. When the snapshot is durable,
+of `/srv/data` lies beside it, in `/srv/.data.farmd-snapshot`, until the resync ends. When the snapshot is durable,
 the agent writes the matching record to `FOLDER/snapshot`. A snapshot needs a file system whose files can share blocks
 (XFS, Btrfs), and a directory that is not itself a mount point.
 
@@ -79,7 +79,7 @@ class CopySnapshot:
         return _read(self.before)
 
     def begin_change(self) -> None:
-        """Note that the resync is about to change the copy. Durable on return."""
+        """Remove the file `before`: the copy is about to change, or has a new record. Durable on return."""
         if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)

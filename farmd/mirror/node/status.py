@@ -23,7 +23,8 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 _COUNTERS_S = 0.5
 _LOOK_S = 0.2
 _TRIES_FOR_ROOM = 3
-"""One failure proves nothing: the target then removes its snapshot, which may make room."""
+"""The status reports a full target after this many failed resyncs. After the first, the target removes its snapshot,
+which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
 """If the newest generation began for one of these causes, the peer was never in sync with it.
@@ -136,7 +137,7 @@ def _newer(agent: Agent) -> str | None:
     mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
-    # A node that was restored from a snapshot may have the peer's generation. Only its tally shows that it is older.
+    # A server that was restored to an earlier moment may have the peer's generation. Only its tally shows it is older.
     tally = mine.tally if theirs.tally is None else theirs.tally
     if mine.consistent and theirs.consistent and abs(ahead := mine.tally - tally) >= RESTORED_GAP:
         return "this" if ahead > 0 else "peer"
@@ -161,7 +162,7 @@ def _mounted(agent: Agent) -> dict[str, str]:
 
 
 def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
-    """What changed since the peer was lost, as far as the data path knows. `more`: only a full comparison finds all."""
+    """What the peer may lack, by the activity log. `more`: only a comparison of everything finds all differences."""
     lacks_all = bool(history) and history[-1].cause in _PEER_NEVER_HAD
     return {
         "bytes": stats.get("dirty_bytes", 0),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Slows a resync or verify down when applications' writes take too long.
+"""Slows a resync, verify or diff down when applications' writes take too long.
 
 The controller in `farmd.mirror.resync.pace` chooses the rate.
 """

@@ -105,7 +105,7 @@ def _protect_process() -> None:
 
 
 def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
-    """End the process because a thread died of a defect. The agent notices and steps down.
+    """End the process because a thread died of a defect; None: the main thread. On a primary the node then steps down.
 
     If the other threads went on, changes would wait forever for a log that no thread writes.
     """
