@@ -316,6 +316,19 @@ def test_snapshot_and_clone_of_a_subvolume_share_the_blocks_of_both_kinds_of_fil
         assert (clone.place / name).read_bytes() == (data / name).read_bytes()
 
 
+@pytest.mark.parametrize("size", [0, 5000, 1 << 16])
+def test_a_file_that_shrinks_between_two_rounds_shrinks_in_the_clone(btrfs: Path, size: int) -> None:
+    table = btrfs / "data/table"
+    write(table, os.urandom(1 << 20))
+    clone = DirectoryClone(table.parent, btrfs / "clone")
+    clone.follow()
+
+    os.truncate(table, size)
+    clone.follow()
+
+    assert (clone.place / "table").read_bytes() == table.read_bytes()
+
+
 def test_a_subvolume_is_no_mount_point_for_a_module(btrfs: Path) -> None:
     folders = [str(btrfs), str(btrfs / "data")]
     assert datafolders.make(folders) == [(folders[0], True), (folders[1], False)]

@@ -13,6 +13,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -172,6 +173,22 @@ def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
         two.wait_in_sync()
         assert two.ctl("verify")["equal"]
         assert differences(one.data, two.data) == []
+
+
+NEVER_BEGINS = """
+from farmd.mirror.node.comparisons import Comparisons
+Comparisons.verify = lambda self, command: None
+"""
+
+
+def test_a_verify_that_loses_the_peer_before_its_first_step_fails(tmp_path: Path) -> None:
+    with mutated(tmp_path, NEVER_BEGINS), TwoNodes("vmn") as nodes, ThreadPoolExecutor() as pool:
+        begin(nodes)
+        verify = pool.submit(nodes.one.ctl, "verify")
+        nodes.one.wait("the verify is ordered", lambda status: status["job"] is not None)
+        nodes.two.kill()
+        with pytest.raises(Failed, match="the peer was lost"):
+            verify.result(30)
 
 
 # ---- safeguards taken away ----

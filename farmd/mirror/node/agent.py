@@ -155,13 +155,13 @@ class Agent:
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
         else:
-            now_ns = boot_ns()
-            await self._carry_out_all(self.core.handle(now_ns, event) if event else self.core.tick(now_ns))
+            await self._carry_out_all(self.core.handle(boot_ns(), event) if event else self.core.tick(boot_ns()))
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
         # First end all work for that connection. The next connection may be there already: the core hears of it later.
         self._connection_tasks.cancel()
         await self._connection_tasks.wait()
+        self.comparisons.on_peer_lost()
         await self.primary.detach()
         self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)

@@ -171,7 +171,8 @@ def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
     """With `shares`, share the source's blocks. Otherwise write only blocks that differ, so that holes stay holes."""
     with source.open("rb", buffering=0) as old, open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
-            if btrfs.has(old.fileno()) and not os.fstat(new.fileno()).st_size:
+            new.truncate(0)  # FICLONE does not shorten its target.
+            if btrfs.has(old.fileno()):
                 btrfs.set_in_place(new.fileno(), btrfs.is_in_place(old.fileno()))
             fcntl.ioctl(new, FICLONE, old.fileno())
             return

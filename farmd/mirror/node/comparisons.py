@@ -82,13 +82,16 @@ class Comparisons:
             job.state = "done"
         except (OSError, TimeoutError, FarmError) as error:
             job.state, job.result = "failed", {"error": reason_and_file(error)}
-        except asyncio.CancelledError:
-            job.state, job.result = "failed", {"error": "the peer was lost"}
-            raise
+
+    def on_peer_lost(self) -> None:
+        """Fail the running job. Its task cannot do that: it may have been cancelled before its first step."""
+        if self.job is not None and self.job.state == "running":
+            self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
 
     def verify(self, command: do.Verify) -> None:
         """Start the verify that `begin` ordered: the core has allowed it."""
         assert self.job is not None, "only `begin` orders a verify"
+        self.job.state, self.job.result = "running", {}  # The order may have waited while a connection was lost.
         self._tasks.start(self._compare(self.job, self._verify(command)))
 
     async def _diff(self) -> dict[str, Any]:
