@@ -22,14 +22,15 @@ enum mirror_state {
 
 enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
-	// These events say what a change is about to touch (dirty.c). The first change in an extent gets a coarse
-	// event, and waits for mirror_confirm(number). While the peer is away, changes also get fine events.
-	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to extents
+	// DATA, INODE, NAMES, WHOLE and NAME say what a change is about to touch (dirty.c). The first change in an
+	// extent gets a coarse event, and waits for mirror_confirm(number). While the peer is away, changes also get
+	// fine events.
+	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to 16 MiB (fine: 64 KiB)
 	MIRROR_EVENT_INODE,	      // attributes of `handle`
 	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB
 	MIRROR_EVENT_OVERFLOW,	      // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,      // everything that events up to `offset` named is on both disks
-	MIRROR_EVENT_WHOLE,	      // all of `handle`, a file that is truncated, moved or linked, or outgrows 1 MiB
+	MIRROR_EVENT_WHOLE,	      // all of the file `handle`; dirty.c says when
 	MIRROR_EVENT_NAME,	      // the name `text` in the directory `handle`, and what is below
 	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again
 	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the copies were equal, and later changes go to both
@@ -95,17 +96,18 @@ struct mirror_tls_config {
 int mirror_excludes(const char *patterns, const char *path);
 // Mounts the file system and starts its threads. On failure NULL, and a sentence in `error`.
 struct mirror *mirror_start(const struct mirror_config *config, char *error, int error_size);
-// Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. Then mirror_free() must follow.
+// Unmounts. `force`: also while programs use files; their operations fail. 0 or -errno. After 0, call
+// mirror_free(). After an error the file system is still mounted, and goes on working.
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on, whose copy must be equal. `stream_id` is new for each connection.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
-// mirror_refuse() makes them and all later changes fail.
+// mirror_refuse() makes them fail, and all later changes of replicated files.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
-// Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still for the last
-// round of a resync and the attach after it, until mirror_thaw or mirror_stop.
+// Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until
+// mirror_thaw or mirror_stop, for example for the last round of a resync and the attach after it.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
 // Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
@@ -167,7 +169,7 @@ struct receiver_config {
 };
 
 struct receiver_result {
-	int code;     // errno; 0 if the primary closed the stream, or `stop_fd` ended it
+	int code;     // errno; 0 if the primary closed a stream without TLS, or `stop_fd` ended a wait for frames
 	uint64_t seq; // the last frame that was applied
 	char text[160];
 };

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Applies one frame below the directory. wire_check_payload() has checked that its names have no slash, and are neither
-// "." nor "..".
+// Applies one frame below the directory. wire_check_payload() has checked that its file names have no slash, and are
+// neither "." nor "..".
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -78,9 +78,9 @@ static int replace_with_copy(int fd)
 	return opened < 0 || dup3(opened, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
-// Unless `fd` is a pipe or a socket, makes it refer to `empty`. A regular file stays open in a mapping that allows no
-// access: so the process still holds the agent's lock (flock). It cannot change the file, or unlock it for the agent.
-// By munmap() it can give up only its own share of the lock.
+// Unless `fd` is a pipe or a socket, makes it refer to `empty`. A regular file that was open for reading and writing
+// stays open in a mapping that allows no access: so the process still holds the agent's lock (flock). The process
+// cannot change the file, or unlock it for the agent. By munmap() it can give up only its own share of the lock.
 static int give_up(int fd, int empty)
 {
 	struct statfs fs;

@@ -91,7 +91,7 @@ struct op {
 	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
 	// threads have written.
 	atomic_int waits;
-	atomic_int error;    // errno of the first step that failed
+	atomic_int error;    // -errno of the first step that failed
 	struct inode *entry; // the inode in the reply; if the reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
 	bool sync;
@@ -191,10 +191,11 @@ uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // its 
 void event_say(struct mirror *fs, int kind, int code, const char *text);
 // Both functions return `error`. If it means that this node's disk fails, they tell Python. For the result of a sync:
 int event_after_sync(struct mirror *fs, int error);
-// For the result of a read or write of a file:
+// For the result of a read, a look-up or a change:
 int event_after_io(struct mirror *fs, int error);
-// Before a change begins: waits for room in the ring, so that no event is lost, and until event `number` is confirmed.
+// Waits for room in the ring, so that the events of the caller's change are not lost.
 void event_wait_room(struct event_ring *ring);
+// Waits until Python has confirmed event `number`. Both waits also end when mirror_free() closes the ring.
 void event_wait(struct event_ring *ring, uint64_t number);
 
 // exclude.c
@@ -247,7 +248,8 @@ void drop_peer(struct mirror *fs, int code, const char *why);
 struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
 uint64_t inode_ino(int part, uint64_t ino);
-// The lock under which a file's data is written or copied. 256 locks serve all files.
+// Keeps writes out of a file while it is copied: a write holds this lock for reading; copy_file_range, fallocate and
+// setattr hold it for writing. 256 locks serve all files.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
 // The inode of `fd`, which is `name` in `parent` (NULL: it has no name). Counts one look-up for the kernel.
 int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
@@ -265,7 +267,7 @@ int inode_get(struct mirror *fs, struct inode *inode);
 // The same for reading a file, or for reading and writing it.
 int inode_open(struct mirror *fs, struct inode *inode, bool writes);
 void inode_put(struct inode *inode, int fd);
-// Keeps an inode open that loses its last name: programs may have it open.
+// Keeps an inode open that is about to lose a name. That may be its last name, and programs may have it open.
 void inode_keep_open(struct mirror *fs, struct inode *inode);
 // The same for an inode that never had a name. Takes `fd` over, which can read and write.
 void inode_keep_open_by(struct mirror *fs, struct inode *inode, int fd);
@@ -276,8 +278,8 @@ void inodes_free(struct mirror *fs);
 void times_note(struct mirror *fs, struct inode *inode);
 void times_send(struct mirror *fs, struct inode *inode);
 void times_send_all(struct mirror *fs);
-// The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time and frees the
-// inode.
+// The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time, and frees the
+// inode unless a child still refers to it.
 void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count);
 
 // op.c
@@ -287,7 +289,7 @@ void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that.
-// The caller may hold changes_lock for reading, but not stream_lock.
+// The caller holds changes_lock for reading, and must not hold stream_lock.
 void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 // Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or
 // after the change.
@@ -345,8 +347,7 @@ handler do_readdir, do_readdirplus, do_fsyncdir;
 // device.c
 int device_mount(struct mirror *fs, char *error, int error_size);
 void *device_worker(void *worker);
-// Unmounts this file system, but no other mount at the same path: the directory's own disk may be mounted below. 0 or
-// -errno.
+// Unmounts this file system, but never another mount at the same path. 0 or -errno.
 int device_unmount(struct mirror *fs, int flags);
 void device_abort(struct mirror *fs);
 // Ends the workers, even if the mount lives on: another mount namespace, a container's for example, may have a copy.

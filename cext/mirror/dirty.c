@@ -9,11 +9,11 @@
 // *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was truncated, renamed or got
 // a further name. They come in addition while the peer is away, and no change waits for them. A resync sends what
 // the fine events name, and the attributes, whole files and names that coarse events named while the peer was away. It
-// also compares the extents that were hot when the peer was lost.
+// also compares the extents that coarse events named between the last checkpoint and the loss of the peer.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
-// name, or is renamed or truncated while it is large. A directory that is made, moved or removed is reported by name
-// (dirty_name).
+// name, or is renamed or truncated while it is large. So is a file of which one change touches more than 16 GiB. A
+// directory that is made, moved or removed is reported by name (dirty_name).
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -26,7 +26,7 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// Every extent is reported anew after a checkpoint, after mirror_report_again(), and when the peer comes or goes.
+// Every extent is reported anew when a checkpoint begins, after mirror_report_again(), and when the peer comes or goes.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)
@@ -45,8 +45,8 @@ static void measure_file(struct mirror *fs, struct inode *inode)
 	struct stat st;
 	int fd = inode_get(fs, inode);
 
-	// A file with several names counts as large. Else: 1. The name that the data path knows is removed. 2. The
-	// file's next change is reported by the event of that directory, where a resync no longer finds the file.
+	// A file with several names counts as large. Else: 1. A change of the file is reported only by the event of
+	// one name's directory. 2. That name is removed, so a resync does not find the file in that directory.
 	inode->large = fd < 0 || inode_stat(fd, &st) || st.st_size > SMALL_BYTES || st.st_nlink > 1;
 	inode->measured = true;
 	inode_put(inode, fd);

@@ -16,7 +16,7 @@
 #define ANY_SIZE	  (1ull << 32)	// every file system holds files of this size
 #define NEARLY_FULL_BYTES (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
-// Whether a file may grow to `end` bytes in its file system and in the activity log.
+// 0 if the file may grow to `end` bytes. -EFBIG if that is more than MAX_SIZE, or more than its file system allows.
 static int range_fits(int fd, uint64_t end)
 {
 	if (end <= ANY_SIZE)
@@ -54,8 +54,8 @@ void do_read(struct worker *worker)
 	      got < 0 ? 0 : (size_t)got);
 }
 
-// Whether the file's group is the caller's own; the request does not name the caller's further groups. Then the
-// set-group-ID bit may stay, unless the group may execute the file.
+// Whether the file's group is the caller's own. If so, the set-group-ID bit may stay, unless the group may execute the
+// file. The caller's further groups do not count, because the request does not name them.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;

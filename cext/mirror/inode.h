@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Operations on inodes below one directory, found by file handle; both ends of the stream use them. Every function
-// returns 0 or more on success and -errno on failure, and takes O_PATH descriptors as well as open files.
+// Operations on inodes below one directory, found by file handle; both ends of the stream use them. A function that
+// can fail returns 0 or more on success, and -errno on failure. A descriptor may be O_PATH, or an open file.
 #ifndef FARM_MIRROR_INODE_H
 #define FARM_MIRROR_INODE_H
 

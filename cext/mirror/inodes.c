@@ -73,7 +73,7 @@ static struct inode *make(struct mirror *fs, const struct mirror_handle *handle,
 	return inode;
 }
 
-// Counts a look-up of the inode. `*fresh`: the kernel did not know it.
+// Counts a look-up of the inode. `*fresh`: the inode was not in the table yet.
 static struct inode *find_or_make(struct mirror *fs, const struct mirror_handle *handle, const struct stat *st,
 				  bool excluded, bool *fresh)
 {

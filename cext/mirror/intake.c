@@ -140,7 +140,8 @@ static int wait_for_more(struct receiver *receiver, struct intake *intake)
 	return 1;
 }
 
-// 1 to go on, 0 at the end of the stream, else -errno. -EAGAIN: nothing has arrived.
+// 1 to go on, 0 at the end of the stream, -EAGAIN if nothing has arrived. Another negative number: the stream has
+// failed, and receiver->result says why.
 static int take_in(struct receiver *receiver, struct intake *intake)
 {
 	size_t room;

@@ -103,7 +103,8 @@ int receiver_fail(struct receiver *receiver, int code, const char *why); // retu
 // Applies what has arrived, or waits a little for more. False: the stream is over.
 bool receiver_take_in(struct receiver *receiver);
 
-// pause.c: a thread may change the copy only inside `apply`. Returns what that returns.
+// pause.c
+// Waits until no pause lasts, then calls `apply` and returns its result. Frames may be applied only inside `apply`.
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
 // Calls `wait` from inside `apply`, and lets a pause begin meanwhile. Returns its result when that pause is over.
 bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct receiver *));

@@ -11,7 +11,8 @@
 #include "../steady.h"
 #include "receiver.h"
 
-// Must be less than `peer_ms`, after which the primary gives a silent peer up. farmd/config/mirrorfile.py sees to it.
+// The secondary may be silent for twice this time (see send_alive). That must be less than `peer_ms`, after which the
+// primary drops a silent peer. farmd/config/mirrorfile.py sees to it.
 #define ALIVE_MS 300
 
 // Reads until the stream ends, or until there is an fsync to do and a free thread to read on. Releases threads_lock
@@ -62,8 +63,8 @@ static void take_turns(struct receiver *receiver)
 	}
 }
 
-// Sends ACK_ALIVE whenever no ack was sent for ALIVE_MS. So the primary does not drop this peer while the other threads
-// wait for the disk, or the stream is paused.
+// Wakes every ALIVE_MS, and sends ACK_ALIVE if no other thread has sent an ack since it last woke. So the primary does
+// not take this node for silent while the other threads wait for the disk, or the stream is paused.
 static void *send_alive(void *context)
 {
 	struct receiver *receiver = context;

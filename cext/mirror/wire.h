@@ -18,7 +18,7 @@
 #define WIRE_PAYLOAD (WIRE_CHUNK + 1024)
 
 enum wire_op {
-	WIRE_PING = 1, // nothing: keeps the connection alive
+	WIRE_PING = 1, // changes nothing; its ack shows the primary that the secondary lives
 	WIRE_BIND,     // `other` is the inode called name in directory `fid`
 	WIRE_UNBIND,   // `fid` is not used again
 	WIRE_CREATE,   // regular file `other`, name in `fid`, mode, umask, uid, gid
@@ -45,7 +45,7 @@ enum wire_op {
 };
 
 enum wire_flag {
-	WIRE_WANT_ACK = 1, // an operation of the primary waits until this frame is applied
+	WIRE_WANT_ACK = 1, // the primary waits for the ack of this frame
 	WIRE_DATA_ONLY = 2,
 	WIRE_SET_ATIME = 4,
 	WIRE_SET_MTIME = 8
@@ -69,7 +69,7 @@ struct frame {
 	uint32_t uid;
 	uint32_t gid;
 	uint32_t rdev;
-	uint32_t size;	   // payload: name, second, data
+	uint32_t size;	   // bytes of the payload: first name, second name, data
 	uint32_t name_len; // first name
 	uint32_t second_len;
 	uint64_t unused; // fills the header up to 128 bytes: bulk.h says what copies to odd addresses cost
@@ -83,7 +83,7 @@ enum ack_kind {
 	ACK_ALIVE	 // nothing new, but the secondary lives. With a `code`: it waits for room on its disk
 };
 
-// Times are nanoseconds since 1901-12-13, the earliest time that file systems know. 64 bits reach to the year 2486.
+// Times are nanoseconds since 1901-12-13, the earliest time that ext4 and XFS know. 64 bits reach to the year 2486.
 #define FIRST_S (-(1ll << 31))
 #define LAST_S	(FIRST_S + (int64_t)(UINT64_MAX / 1000000000) - 1)
 

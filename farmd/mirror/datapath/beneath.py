@@ -31,7 +31,7 @@ _AT_EMPTY_PATH = 0x1000
 _PART_SHIFT = 16
 
 GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
-"""Errors of `open_below`: nothing is at the path any more, because a part of it is missing or is no directory now."""
+"""Errors of `open_below`: nothing is at the path any more, because a name in it is missing or is no directory now."""
 
 
 class UnlessGone:

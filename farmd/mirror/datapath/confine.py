@@ -64,7 +64,7 @@ def pipe_to_log() -> int:
 
 
 def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
-    """From now on this process can write only below the directories `root` and `receiver_folder`.
+    """From now on this process can write only below the directories `root` and `receiver_folder`, and in its own tmpfs.
 
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
     numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError

@@ -12,8 +12,8 @@ chown`. They would otherwise reach the backing directory, and change the copy wi
 Without a cover: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never gets
 these writes, and the next failover loses them. With it, the database finds no data and fails at once.
 
-With several directories, each has a folder with its name below `backing` and `copy`. `backing` and `copy` are mounted
-only while the agent runs. The cover stays when the agent is stopped.
+With several directories, each has a folder with its name below `backing` and `copy`. The agent mounts `backing` and
+`copy` when it starts, and unmounts them when it stops. The cover stays.
 
 The kernel's table of mounts shows for which path each cover was made: `farmd-cover[/srv/data]` in `findmnt`. So the
 agent finds a cover even after somebody has renamed a folder above it, or has mounted a disk over such a folder.
@@ -62,7 +62,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 
 
 def cover(config: MirrorConfig, folder: Path) -> None:
-    """Cover every directory that is not covered yet. Only with the agent's lock held, or at boot before it runs.
+    """Cover every directory that is not covered yet. Only with the agent's lock held.
 
     Raises Refused if programs have files open in a backing directory: what they write there would be lost.
     """

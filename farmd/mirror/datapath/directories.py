@@ -76,7 +76,7 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:
-    """Unmount what earlier runs of the agent left mounted. Only with the agent's lock held."""
+    """Unmount the FUSE mounts that ended data paths have left. Covers stay. Only with the agent's lock held."""
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)
@@ -141,9 +141,9 @@ def check_own(config: MirrorConfig) -> None:
 
 
 def refuse_subvolumes(config: MirrorConfig) -> None:
-    """Before the first start: raise Refused if a subvolume of Btrfs lies below a directory.
+    """Before this node holds a copy: raise Refused if a subvolume of Btrfs lies below a directory.
 
-    A subvolume repeats the inode numbers of other files, so the data path does not enter it. One check is enough:
+    A subvolume repeats the inode numbers of other files, so the data path does not enter it. Later no check is needed:
     nobody can make a subvolume through the mounted mirror.
     """
     for path in filter(Path.is_dir, config.paths):

@@ -76,7 +76,8 @@ class DataEvent:
     """One report. `handle` is the inode's (`beneath.pack`); offset and length are bytes.
 
     `waits`: a change waits until this event is confirmed. `parent` and `name`: the file's directory and its name there,
-    if known. `text`: the name for people, or a reason.
+    if known. `text`: the name for people, or a reason. In a NAME event, `handle` is the directory that holds `name`. In
+    a CHECKPOINT event, `offset` is the number of the last event that the checkpoint covers.
     """
 
     kind: EventKind
@@ -95,8 +96,8 @@ class DataEvent:
 class MountSettings:
     """How a primary is mounted.
 
-    `peer_ms`: after this silence the peer is lost. `lag_bytes`: changes wait while the peer has not acknowledged
-    this many bytes.
+    `peer_ms`: after this silence the peer is lost. `lag_bytes`: changes wait while more than this many bytes are
+    unacknowledged.
     """
 
     backing: Path
@@ -197,7 +198,7 @@ class MirrorFileSystem:
         self._check(self._lib.mirror_go_alone(self._fs), "go alone", "The peer is still there: detach it first.")
 
     def refuse(self) -> None:
-        """Answer EIO to the changes that wait for the peer, and to every later change."""
+        """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file."""
         self._check(self._lib.mirror_refuse(self._fs), "refuse changes", "The peer is still there: detach it first.")
 
     def detach(self) -> None:
@@ -232,7 +233,10 @@ class MirrorFileSystem:
         self._check(code, "the peer", "The peer is gone or slow: see `farmctl events` on both nodes.")
 
     def checkpoint(self) -> None:
-        """Sync both disks. A CHECKPOINT event follows when both are done. Raises KernelError without a peer."""
+        """Sync both disks. A CHECKPOINT event follows when both are done.
+
+        Raises KernelError without a peer, or if this node's disk fails the sync.
+        """
         self._check(self._lib.mirror_checkpoint(self._fs), "the checkpoint", "It needs a peer and a disk that syncs.")
 
     def confirm(self, number: int) -> None:
@@ -355,7 +359,7 @@ def receive(
 ) -> tuple[int, str]:
     """Apply the primary's changes from `fd` below `backing`, until the stream ends or `stop_fd` becomes readable.
 
-    Returns how it ended: 0 if the primary closed it, else an errno; and why.
+    Returns an errno and a reason, or 0 and "" if nothing failed. Under TLS a primary that closes gives ECONNRESET.
 
     The stream ends if it touches what `excluded` names. If this node's disk fails a write, the file `untrusted` is made
     in `receiver_folder` before the primary is told.

@@ -102,7 +102,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete all that is beside the image. Raises Refused if no flag file says that the image has it."""
+    """Delete all beside the image, except lost+found. Raises Refused if no flag file says that the image has it."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / flag).exists() for flag in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"

@@ -32,7 +32,7 @@ KEEPS_IMAGE = "keeps its image"
 def remove(folder: Path) -> bool:
     """Unmount everything of the mirror, then delete `folder`. Returns False if its files are still in an image.
 
-    Raises FarmError, and the mirror is still there.
+    Raises FarmError or OSError.
     """
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
