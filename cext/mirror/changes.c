@@ -28,11 +28,7 @@ static int report_and_make(struct worker *worker, const struct change_plan *plan
 {
 	struct mirror *fs = worker->fs;
 
-	if (is_refused(fs, plan->inode))
-		return -EIO;
-	dirty_report(fs, plan->kind, plan->inode, plan->offset, plan->length);
-	// When the mirror stops, no thread writes the activity log any more, so nothing may change.
-	if (atomic_load(&fs->stopping))
+	if (is_refused(fs, plan->inode) || dirty_report(fs, plan->kind, plan->inode, plan->offset, plan->length))
 		return -EIO;
 	*op = op_new(worker);
 	return *op ? plan->make(worker, plan->inode, *op, plan->context) : -ENOMEM;

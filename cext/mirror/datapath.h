@@ -289,13 +289,14 @@ void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
 // dirty.c: reports what a change may touch, and waits until the activity log has that.
+// Each returns 0, or -EIO if the mirror stops: then the change must not be made, and all later calls return -EIO, too.
 // The caller holds changes_lock for reading, and must not hold stream_lock.
-void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
+int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length);
 // Reports that `name` is about to be created, removed, or given to another file. `deep`: it names a directory before or
 // after the change.
-void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
-void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
-void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
+int dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
+int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
+int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c
 // Makes a change here, sends its frames, and puts the reply into `op`. 0 or -errno.

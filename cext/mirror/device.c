@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Mounts the file system and serves its requests from /dev/fuse. It does not use libfuse, because Debian 12's is 2.7 to
-// 4.3 times slower.
+// Mounts the file system and serves its requests from /dev/fuse. It speaks the kernel's protocol without libfuse.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -139,9 +139,16 @@ static uint64_t lock_and_report(struct mirror *fs, int kind, struct inode *inode
 	return report_change(fs, kind, inode, offset, length);
 }
 
-void dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
+// When the mirror stops, a wait ends although no thread has written the activity log. So nothing may change any more.
+static int refuse_if_stopping(struct mirror *fs)
+{
+	return atomic_load(&fs->stopping) ? -EIO : 0;
+}
+
+int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offset, uint64_t length)
 {
 	event_wait(&fs->events, lock_and_report(fs, kind, inode, offset, length));
+	return refuse_if_stopping(fs);
 }
 
 // An excluded name changes, and with it the time of its directory. Reports that time, so that a resync sends it.
@@ -153,17 +160,17 @@ static void report_directory_times(struct mirror *fs, struct inode *dir)
 		report_once(fs, MIRROR_EVENT_INODE, dir, false);
 }
 
-void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep)
+int dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep)
 {
 	struct mirror_event event = {.kind = MIRROR_EVENT_NAME, .waits = deep};
 	uint64_t number = 0;
 
 	if (dir->excluded)
-		return;
+		return refuse_if_stopping(fs);
 	event_wait_room(&fs->events);
 	if (excluded_name(fs, dir, name)) {
 		report_directory_times(fs, dir);
-		return;
+		return refuse_if_stopping(fs);
 	}
 	event.handle = dir->handle;
 	snprintf(event.text, sizeof(event.text), "%s", name);
@@ -175,16 +182,17 @@ void dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool dee
 	}
 	if (deep)
 		event_wait(&fs->events, number);
+	return refuse_if_stopping(fs);
 }
 
-void dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode)
+int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode)
 {
 	{
 		HOLD_LOCK(&fs->stream_lock);
 		inode->measured = inode->large = true;
 	}
 	dirty_report(fs, MIRROR_EVENT_WHOLE, inode, 0, 0);
-	dirty_name(fs, dir, name, false);
+	return dirty_name(fs, dir, name, false);
 }
 
 // Reports the file that a rename moves or replaces. True: it is a directory.
@@ -205,11 +213,11 @@ static bool report_renamed_file(struct mirror *fs, struct inode *dir, const char
 	return deep;
 }
 
-void dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name)
+int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name)
 {
 	bool deep = report_renamed_file(fs, from, name);
 
 	deep |= report_renamed_file(fs, to, new_name);
 	dirty_name(fs, from, name, deep);
-	dirty_name(fs, to, new_name, deep);
+	return dirty_name(fs, to, new_name, deep);
 }

@@ -59,7 +59,8 @@ static int add_name(struct worker *worker, struct inode *parent, struct op *op, 
 	const char *name = (const char *)(in + 1);
 	struct inode *inode = context;
 
-	dirty_link(worker->fs, parent, name, inode);
+	if (dirty_link(worker->fs, parent, name, inode))
+		return -EIO;
 	return make_link(worker, parent, inode, name, op);
 }
 
@@ -119,7 +120,8 @@ static int remove_name(struct worker *worker, struct inode *parent, struct op *o
 	bool is_directory = *(bool *)context;
 	int dir, error;
 
-	dirty_name(fs, parent, name, is_directory);
+	if (dirty_name(fs, parent, name, is_directory))
+		return -EIO;
 	keep_open(fs, parent, name);
 	dir = inode_get(fs, parent);
 	error = dir < 0 ? dir : unlinkat(dir, name, is_directory ? AT_REMOVEDIR : 0) ? -errno : 0;
@@ -204,8 +206,9 @@ static int make_move(struct worker *worker, struct inode *from, struct op *op, v
 	const struct move *move = context;
 	int error;
 
-	dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0);
-	dirty_move(fs, from, move->name, move->to, move->new_name);
+	if (dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0) ||
+	    dirty_move(fs, from, move->name, move->to, move->new_name))
+		return -EIO;
 	if (crosses_exclusion(fs, move))
 		return -EXDEV;
 	keep_open(fs, move->to, move->new_name);

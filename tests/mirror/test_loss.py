@@ -293,6 +293,26 @@ def test_a_change_waits_until_its_event_is_confirmed(tmp_path: Path) -> None:
         fs.close()
 
 
+@pytest.mark.parametrize("command", ["mkdir new", "rmdir folder", "ln file other", "mv file folder"])
+def test_a_change_whose_second_event_is_never_confirmed_is_not_made(tmp_path: Path, command: str) -> None:
+    backing, mount = tmp_path / "backing", tmp_path / "mount"
+    (backing / "folder").mkdir(parents=True)
+    (backing / "file").touch()
+    mount.mkdir()
+    verb, *names = command.split()
+    fs = MirrorFileSystem(MountSettings(backing, mount))
+    with subprocess.Popen([verb, *(mount / name for name in names)], stderr=subprocess.DEVNULL):
+        try:
+            assert select.select([fs], [], [], 30)[0]
+            fs.confirm(fs.events()[-1].number)
+            assert select.select([fs], [], [], 30)[0]
+        finally:
+            fs.unmount(force=True)
+            fs.close()
+    assert sorted(path.name for path in backing.rglob("*")) == ["file", "folder"]
+    assert (backing / "file").exists()
+
+
 def test_the_mount_may_be_the_directory_itself() -> None:
     with Pair() as pair:
         pair.primary.do("unmount")
