@@ -16,7 +16,7 @@ enum checksum_reads {
 	CHECKSUM_QUICK = 1     // contents are not read if the memo proves them unchanged (memo.h)
 };
 
-// The kinds of lines in a report.
+// The kinds of findings in a report (see `report_fd`).
 enum checksum_finding {
 	CHECKSUM_MISSING = 1,	// the target lacks it
 	CHECKSUM_EXTRA = 2,	// only the target has it
@@ -25,7 +25,7 @@ enum checksum_finding {
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
 	CHECKSUM_LINKS = 6,	// the file has other hard links on the target than on the source
 	CHECKSUM_CHANGING = 7,	// the source changed each time it was read
-	CHECKSUM_UNREADABLE = 8 // the source cannot be read, or is a mount point
+	CHECKSUM_UNREADABLE = 8 // the source cannot read it, or it is a mount point on either side
 };
 
 struct checksum_options {
@@ -36,13 +36,13 @@ struct checksum_options {
 	const char *memo_path;	 // this side's memo; NULL: none, so everything is read
 	const char *before_path; // the target empties this file durably before its first change; NULL: none
 	const char *excluded;	 // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
-	uint32_t mode;		 // the target decides; the source ignores mode, reads, resume and probe
+	uint32_t mode;		 // the target decides; the source ignores mode, reads, resume and probe_bytes
 	uint32_t reads;		 // enum checksum_reads
 	uint32_t threads;
 	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
 	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
-	uint32_t from_disk;   // read contents past the page cache, which may show data that the disk lost
+	uint32_t from_disk;   // read contents from the disk: the page cache may show data that the disk lost
 	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,
 	// and no memo. A slash at a path's end includes all below that directory.
 	const char *only;
@@ -60,7 +60,7 @@ struct checksum_progress {
 	uint64_t bytes_hashed;	   // contents that this side has read and hashed
 	uint64_t bytes_compared;   // of the files whose contents both sides compared block by block
 	uint64_t bytes_to_compare; // the sizes of those files, as far as they are known yet
-	uint64_t files_differing;  // names for which the report has a difference
+	uint64_t files_differing;  // differences in the report; one name may have two
 	uint64_t bytes_differing;  // contents that the source sends, or would send
 	uint64_t bytes_sent;	   // on the connection, with all overhead
 	uint64_t bytes_received;
@@ -68,7 +68,7 @@ struct checksum_progress {
 	uint64_t dirs_listed;	 // directories whose lists the target has worked through
 	uint64_t dirs_done;	 // directories whose files are compared, too
 	uint64_t files_changing; // names reported as CHECKSUM_CHANGING
-	uint64_t errors;	 // things that could not be read: the target is not equal
+	uint64_t errors;	 // findings of CHECKSUM_UNREADABLE: the target may still differ there
 	uint64_t probe_ns;	 // CHECKSUM_DIFF: how long the probe took
 	uint64_t added_to_memo;	 // names that this run has added to the memo
 };
@@ -78,7 +78,7 @@ struct checksum_error {
 	char text[512];
 };
 
-// Both return 0, or -1 and fill in `error`. They block, so Python must release its lock first.
+// Both return 0, or -1 and fill in `error`. They block, so Python must call them without the GIL.
 int checksum_run_source(const struct checksum_options *options, struct checksum_progress *progress,
 			struct checksum_error *error);
 int checksum_run_target(const struct checksum_options *options, struct checksum_progress *progress,

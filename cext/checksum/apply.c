@@ -65,8 +65,8 @@ static int lift(int root, const char *top, int folder, const char *name)
 	return -1;
 }
 
-// Deletes what is in `path` until it meets a directory, whose name it appends to `path`. 1: there is one, 0: none is
-// left, -1 and errno.
+// Deletes what is in `path` until it meets a directory, whose name it appends to `path`; if that would be too long, it
+// calls lift() instead. 1: it met a directory; 0: nothing is left in `path`; -1 and errno.
 static int go_down(int root, const char *top, char path[PATH_BYTES], struct scratch *scratch)
 {
 	char first[NAME_BYTES];

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Changes the target's tree. Every change goes through a directory that was opened beneath the root, names one entry of
-// it, and follows no symbolic link.
+// Changes the target's tree. Every change goes through a file or directory that was opened beneath the root, and
+// follows no symbolic link.
 #ifndef CHECKSUM_APPLY_H
 #define CHECKSUM_APPLY_H
 

@@ -245,8 +245,8 @@ int channel_receive(struct channel *channel, struct frame *frame)
 	}
 }
 
-// Tells the peer each second that this side is alive. A large directory on a slow disk may keep this side silent for
-// long.
+// Tells the peer that this side is alive, if this side has sent nothing for a second. A large directory on a slow disk
+// may keep this side silent for long.
 static void *ping(void *argument)
 {
 	struct channel *channel = argument;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Frames over a stream of bytes. A frame is {u32 length, u8 type, u8[3] 0, u64 check, payload}. The check is a hash of
-// type, place in the stream and payload, with a key that is new for each run. So a damaged, lost, repeated or moved
-// frame ends the run.
+// type, place in the stream and payload, with a key that is new for each run; only the greeting has a fixed key. So a
+// damaged, lost, repeated or moved frame ends the run.
 #ifndef CHECKSUM_CHANNEL_H
 #define CHECKSUM_CHANNEL_H
 
@@ -57,7 +57,7 @@ struct channel {
 	pthread_cond_t closed;
 };
 
-// Greets the peer. `ids` name this side's memo and its unfinished memo; `theirs` gets the peer's.
+// Greets the peer. `ids` are those of this side's kept and partial memo (memo.h); `theirs` gets the peer's.
 int channel_open(struct channel *channel, struct run *run, int is_source, const struct digest ids[2],
 		 struct digest theirs[2]);
 void channel_close(struct channel *channel);

@@ -12,6 +12,7 @@
 #include "target.h"
 
 // One request covers at most so many bytes of zeros, so that progress is seen and other requests get their turn.
+// job_begin() lifts this limit for a file with little data.
 #define ZEROS_MAX (256ull << 20)
 
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
@@ -93,8 +94,7 @@ static int job_finish(struct target *target, struct file_job *job)
 }
 
 // A file's last block is used only in part, so the kernel reads it before a write to it, and before a change of the
-// size. If that block is bad, all of these fail. Call this after such a failure: it makes the file a hole from `offset`
-// on.
+// size. If that block is bad, both fail. Call this after such a failure: it makes the file a hole from `offset` on.
 static int drop_bad_end(const struct file_job *job, uint64_t offset)
 {
 	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;
@@ -241,8 +241,8 @@ static int hash_parts(struct target *target, struct slot *slot, const struct map
 		if (mapping_is_intact(mapping))
 			digest_blocks(secret, mapping->data + done, want, digests);
 		if (!mapping_is_intact(mapping)) {
-			// A block that the disk cannot read gets the digest 0, which matches no real block. So it
-			// differs, and a resync writes it anew.
+			// If the disk cannot read this piece, all its blocks get the digest 0, which matches no real
+			// block. So they differ, and a copying pass writes them anew.
 			if (!read_or_zeros(fd, data, want, slot->offset + done))
 				digest_blocks(secret, data, want, digests);
 			else if (errno == EIO)

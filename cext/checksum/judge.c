@@ -134,7 +134,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	if (S_ISREG(mine->meta.mode) && same_data != 1) {
 		verdict->is = NAME_BLOCKS;
 	} else if (!same_data) {
-		verdict->is = NAME_NEW; // a symbolic link or device cannot be changed
+		verdict->is = NAME_NEW; // a symbolic link or device cannot be changed in place
 		verdict->finding = CHECKSUM_DATA;
 	} else if (verdict->other_meta) {
 		verdict->is = NAME_META;

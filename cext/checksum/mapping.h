@@ -28,7 +28,8 @@ struct mapping *mapping_open(int fd, uint64_t offset, size_t length);
 // Does not change errno.
 void mapping_close(struct mapping *mapping);
 
-// Call this after reading from the mapping. Returns 0 if the data read may have been zeros instead of the file's.
+// Call this after reading from the mapping. Returns 0 if the data read may have been zeros instead of the file's, or if
+// `mapping` is NULL.
 static inline int mapping_is_intact(const struct mapping *mapping)
 {
 	return mapping && !mapping->lost;

@@ -126,7 +126,7 @@ static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTE
 }
 
 // Opens a memo only if it is a regular file: the caged process can put anything into the memos' folder, and the agent
-// opens the memos outside of any cage. O_CREAT replaces what is no regular file. -1 and errno.
+// opens the memos outside of any cage. With O_CREAT, any other kind of file is replaced. -1 and errno.
 static int open_file(const struct memo *memo, const char *end, int flags)
 {
 	char path[PATH_BYTES], above[PATH_BYTES];
@@ -142,7 +142,7 @@ static int open_file(const struct memo *memo, const char *end, int flags)
 	return unlinkat(folder, name, 0) ? -1 : open_regular(folder, name, flags);
 }
 
-// Loads a memo. If it is missing, or of another disk or boot, there is none, and everything is read.
+// Loads a memo. If it is missing, or of another directory, mount or boot, there is none, and everything is read.
 static int load(struct memo *memo, const char *end, struct memo_set *set, const struct head *now)
 {
 	struct head head;

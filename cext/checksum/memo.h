@@ -6,12 +6,15 @@
 // sides have a name's stamp in memos with the same id, the name was equal then and is unchanged since: both copies
 // are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
 //
+// A copying pass writes a *partial* memo. If the pass succeeds, it *commits* that memo, which then is the *kept* memo.
+// The partial memo of an interrupted pass may name files whose data have not reached the target's disk yet.
+//
 // Why a stamp is proof:
 // - ctime moves with every write, truncate, chmod, chown, link, rename and setxattr, and no call sets it.
 // - Two changes within one tick of the clock (1 to 10 ms before Linux 6.13) can have the same ctime. So the source
 //   notes only what changed at least SLACK_NS before the run began. The target does the same, but also notes what
-//   the run itself has written. That is safe because nothing else writes to the target, and the run waits for SLACK_NS
-//   after its last change.
+//   the run itself has written. That is safe because nothing else writes to the target during a run, and a run
+//   that commits its memo waits for SLACK_NS after its last change.
 // - A store through a shared mapping moves ctime only if the page was clean. So the source first calls syncfs, which
 //   makes pages clean and write-protected: the next store moves ctime. Only file systems that do this are trusted
 //   (TRUSTED in memo.c), not tmpfs, network or FUSE file systems.

@@ -39,7 +39,7 @@ struct entry_message {
 	struct meta meta;
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
-	uint64_t version;	    // changes with the source's inode; the target only hands it back
+	uint64_t version;	    // changes when the source's file changes; the target only hands it back
 	char link_text[LINK_BYTES]; // of a symbolic link
 	const unsigned char *xattrs;
 	uint32_t xattrs_length;

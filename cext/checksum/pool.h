@@ -9,12 +9,12 @@
 
 #define THREADS_MAX 64
 
-// Buffers of one thread, so that nothing large is on its stack or allocated for every file.
+// Buffers of one thread, so that they need not be allocated for every file.
 struct scratch {
 	unsigned char *data;  // IO_SIZE bytes, for contents
 	unsigned char *names; // NAMES_SIZE bytes, for getdents64
-	struct buffer *out;   // a frame that is being made
-	struct buffer *more;  // attributes
+	struct buffer *out;   // a frame that is being made, or a directory's stamps for the memo
+	struct buffer *more;  // extended attributes
 };
 #define IO_SIZE	   (256u << 10)
 #define NAMES_SIZE (64u << 10)
@@ -43,7 +43,7 @@ struct pool {
 };
 
 int pool_start(struct pool *pool, unsigned int threads, size_t limit, int last_first, pool_work work, void *context);
-// Takes the item over. -1 without memory.
+// Queues the item for `work`. -1 without memory; the item then stays with the caller.
 int pool_push(struct pool *pool, void *item);
 // Waits until nothing is queued or running.
 void pool_wait(struct pool *pool);

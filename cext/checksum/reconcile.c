@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Makes one name like the source's, as judge.c has found it: type, links, metadata. Contents follow in contents.c.
+// Makes one name like the source's, by the verdict of judge.c: type, links, metadata. Contents follow in contents.c.
 //
 //   verdict          a copying pass                                    a comparison
 //   NAME_EQUAL       nothing                                           nothing
@@ -37,7 +37,8 @@ int remove_entry(struct target *target, struct listing *listing, const struct en
 	return 0;
 }
 
-// Makes a name that is missing. Regular files get their contents afterwards.
+// Makes a name that is missing. Regular files get their contents afterwards. A comparison makes nothing: it only counts
+// the bytes of a file, or lists a directory.
 static int create(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	struct entry mine = {0};

@@ -89,7 +89,7 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 // Whether `bytes` may pass now; then they are taken. The limiter may go into debt, so that even a large piece passes.
 static int limiter_take(struct run *run, struct rate_limiter *limiter, uint64_t rate, size_t bytes)
 {
-	double burst = (double)rate / 20 + FRAME_MAX; // 50 ms, and always one frame
+	double burst = (double)rate / 20 + FRAME_MAX; // 50 ms at this rate, plus one frame
 
 	HOLD_LOCK(&run->lock);
 	uint64_t now = steady_ns();

@@ -17,8 +17,9 @@ int scan_open(int folder, const char *name)
 	return fd < 0 && errno == EPERM ? openat(folder, name, flags) : fd;
 }
 
-// The entry cannot be read: the target keeps its own. -1 and errno if that may pass. ENOENT: the entry has vanished.
-// EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a program has a lease on the file.
+// Notes that the entry cannot be read. Returns 0 for a lasting error, and -1 and errno if the entry is only changing.
+// ENOENT: the entry has vanished. EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a
+// program has a lease on the file.
 static int skip(struct examined *found, int code)
 {
 	errno = code == ELOOP ? EAGAIN : code;
@@ -36,7 +37,8 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 
 	if (fd < 0)
 		return skip(found, errno);
-	// A pass that reads the disk mends the lost write. It asks all the same, so that no later pass hears of it.
+	// With `from_disk` the pass mends a lost write, so it need not fail. It calls lost_a_write() all the same:
+	// Linux reports the loss once, and a later pass would fail on that report.
 	if (scan->will_write && lost_a_write(fd) && !run->options->from_disk)
 		run_fail(run, EIO, "an earlier write to %s failed: %s", entry->name, strerror(EIO));
 	if (run->options->from_disk)
@@ -104,7 +106,8 @@ static struct digest entry_digest(const struct secret *secret, const struct entr
 	const struct meta *m = &entry->meta;
 	struct digest xattrs = {0, 0};
 
-	// Both sides know that it is unchanged since it was equal, so nothing else need be hashed.
+	// The memo knows the entry, so only its name and attempt are hashed. If the peer's memo does not know it from
+	// the same attempt, the two digests differ.
 	if (found->kind == CONTENT_KNOWN) {
 		unsigned char known[NAME_BYTES + 8] = {CONTENT_KNOWN, (unsigned char)found->attempt};
 

@@ -13,7 +13,7 @@ struct scan {
 	struct digest folder_key;
 	int will_write; // this side is the target of a copying pass
 	// results
-	struct digest sum; // the digest of names, metadata, attributes and contents
+	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
 	uint64_t names;
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
 	struct buffer *stamps; // the stamps for the memo, once the directory is known to be equal

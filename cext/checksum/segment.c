@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The source's half of comparing contents: reads and hashes its blocks, and sends those whose digests the target lacks.
+// The source's half of comparing contents: reads and hashes its blocks, and sends those that differ from the target's.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

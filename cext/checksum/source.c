@@ -149,7 +149,7 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 
 	if (exclude_child(run->options->excluded, listing->scan.folder, entry->name))
 		return 0;
-	// The target deletes what the list lacks. So only a name that has vanished is left out.
+	// The target deletes what the list lacks. So an unreadable name is listed; a vanished name is not.
 	if (examine(&listing->scan, folder, entry, 1, scratch, &found) && errno == ENOENT)
 		return *entry->name ? 0 : -1;
 	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
@@ -270,7 +270,8 @@ static int accept_request(struct source *source, struct frame *frame)
 	    take_request(source, frame, request)) {
 		free(request->digests);
 		free(request);
-		return run_fail(&source->run, EPROTO, "the peer sent invalid data: a request that cannot be read");
+		return run_fail(&source->run, EPROTO,
+				"the peer sent invalid data: a request that cannot be read, or too many requests");
 	}
 	if (pool_push(&source->servers, request)) {
 		free(request->digests);

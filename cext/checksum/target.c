@@ -58,8 +58,9 @@ static int take_scan(struct target *target, struct reader *body)
 	job->flags = take_u8(body);
 	if (body->bad || target->scanned || pool_push(&target->scanners, job)) {
 		free(job);
-		return run_fail(&target->run, EPROTO,
-				"the peer sent invalid data: a directory's checksum at the wrong time");
+		return run_fail(
+		    &target->run, EPROTO,
+		    "the peer sent invalid data: a directory's checksum that cannot be read, or comes too late");
 	}
 	return 0;
 }
@@ -318,8 +319,8 @@ static void wait_for_slack(uint64_t since)
 		nanosleep(&(struct timespec){.tv_nsec = (long)(SLACK_NS - passed)}, NULL);
 }
 
-// Syncs everything before either memo says that it is equal. Waits for SLACK_NS before anybody else may write, so
-// that a later change has another ctime.
+// Syncs the target's disk. Then both sides commit their memos, unless a name was unreadable. Before its own commit the
+// target waits for SLACK_NS, so that a change after the run gets another ctime than the run's last change.
 static int make_durable(struct target *target)
 {
 	struct run *run = &target->run;

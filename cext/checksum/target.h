@@ -47,7 +47,7 @@ struct file_job {
 
 struct listing {
 	struct folder *folder;
-	int fd; // -1: the target has no such directory, and this is a comparison
+	int fd; // -1: not opened yet, or this is a comparison and the target has no such directory
 	struct hashset seen;
 	struct meta self;
 	struct buffer self_xattrs;
@@ -112,7 +112,7 @@ struct scan_job *scan_job(const char *folder);
 void scan_for_memo(struct target *target, const char *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
-// If the directory is listed and all its files are done, queues it for the memo, and frees it.
+// Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
 
 static inline struct digest name_key(struct target *target, const char *name)
@@ -137,7 +137,7 @@ struct verdict {
 	int shared;	  // the target's file has hard links that the source's file lacks
 	int there;	  // the target has an entry with this name, described by `mine`
 	struct entry mine;
-	int other_meta, with_xattrs; // metadata differ; the attributes must be set, too
+	int other_meta, with_xattrs; // metadata differ; the extended attributes must be set, too
 };
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict);
 struct links *links_of(struct target *target, const struct listing *listing);
@@ -162,7 +162,8 @@ void listing_free(struct listing *listing);
 // contents.c: makes the contents of files equal
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	      const struct entry *mine, int is_new, int meta_differs);
-// Asks for the next part of the oldest job, in `slot`. 1: asked, 0: the job was over, -1: the run has failed.
+// Asks for the next part of the oldest job, in `slot`. 1: the request is sent, or a hasher thread will send it. 0: the
+// job has ended without a request. -1: the run has failed.
 int job_ask(struct target *target, struct slot *slot);
 void hash_segment(void *context, void *item, struct scratch *scratch);
 int contents_blocks(struct target *target, struct slot *slot, struct reader *body);

@@ -94,7 +94,7 @@ int folder_is_good(const char *folder, size_t length)
 }
 
 #define AHEAD	  16
-#define NAMES_MAX (NAMES_SIZE / 24) // no entry is shorter
+#define NAMES_MAX (NAMES_SIZE / 24) // no entry of getdents64 is shorter than 24 bytes
 
 struct name {
 	uint64_t inode;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Reads a directory tree without ever leaving it: every path is opened with openat2(2) beneath the root, through no
-// symbolic link and into no other mount.
+// symbolic link, and into no other mount than those of the replicated directories (parts.h).
 #ifndef CHECKSUM_TREE_H
 #define CHECKSUM_TREE_H
 

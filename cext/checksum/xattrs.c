@@ -12,7 +12,8 @@
 #include "tree.h"
 
 #define LIST_MAX 65536
-// XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so it is left out.
+// XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so xattrs_read() leaves
+// it out.
 #define XFS_ACL "trusted.SGI_ACL_"
 
 static ssize_t list(const char *path, int follow, char *names)

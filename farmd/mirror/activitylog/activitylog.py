@@ -9,7 +9,7 @@ change back until the event that reports it is durable (`cext/mirror/dirty.c`).
   knows which part of a hot extent has changed, so all of it is compared. A hot directory stands for its names and the
   small files in it.
 - *Fine* events say exactly what changes while the peer is away. They stay in memory until `cool` writes them to the
-  journal and removes the hot marks.
+  journal, where they replace the coarse marks of the hot extents.
 - Differences leave the log when both disks have them: by `checkpointed`, or by `sent` in a resync.
 - If the log has too many extents (`Bounds`), it replaces them by one line that says "everything". The next resync then
   compares all of both copies.
@@ -35,7 +35,7 @@ class ExtentState(StrEnum):
     CLEAN = "clean"
     """The log does not name it."""
     HOT = "hot"
-    """It has had a coarse event and was not cooled since, so changes in it need not wait for the journal."""
+    """It has had a coarse event. Since then it was not cooled, and no checkpoint has covered it."""
     DIRTY = "dirty"
     """It is not hot, and the log names blocks of it that the next round of a resync takes."""
     TAKEN = "taken"
@@ -241,7 +241,9 @@ class ActivityLog:
     # ---- the journal ----
 
     def cool(self) -> None:
-        """Replace each hot mark by the blocks that are known to differ. An extent without such blocks leaves the log.
+        """Replace the coarse mark of each hot extent by a fine mark. An extent in which nothing differs leaves the log.
+
+        An extent that was hot when the peer was lost keeps its coarse mark until a resync has compared it.
 
         Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent anew
         afterwards. While the peer is attached this method does nothing. A change may then be only in the two page

@@ -75,7 +75,7 @@ class InodePaths:
             raise
 
     def last_seen_path(self, handle: bytes, st: os.stat_result) -> bytes | None:
-        """The path under which the log last saw a file; None if the file is not there any more."""
+        """The path under which the log last saw a file; None if the file is not there any more. Raises Unfindable."""
         if handle not in self._last_seen:
             return None
         parent, name = self._last_seen[handle]

@@ -148,7 +148,7 @@ class LogKeeper:
     def checkpoint(self) -> None:
         """Bring every change made before this call to both disks, wait for the tally, and let the log forget them.
 
-        Raises KernelError if the peer is lost, or the journal cannot be written.
+        Raises KernelError if the peer is lost, this disk cannot be synced, or the journal cannot be written.
         """
         with self._checkpointing:
             self._checkpoint_ended.clear()
@@ -280,7 +280,7 @@ class LogKeeper:
                 elif self._has_work():
                     self._do_between_changes(self._log.cool)
             except FarmError:
-                continue  # Either the peer was lost, and an event tells the agent so, or this process is ending.
+                continue  # The agent hears of a lost peer or a failed disk by an event. Or this process is ending.
 
     def _has_work(self) -> bool:
         with self._lock:

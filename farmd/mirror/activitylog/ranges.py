@@ -45,7 +45,7 @@ def _next_data(file: int, offset: int, end: int) -> tuple[int, int]:
         start = os.lseek(file, offset, os.SEEK_DATA)
         stop = os.lseek(file, start, os.SEEK_HOLE)
     except OSError as error:
-        if error.errno != errno.ENXIO:  # there is only a hole, or the file has become shorter
+        if error.errno != errno.ENXIO:  # ENXIO: only a hole follows, or the file has become shorter
             raise
         return end, end
     first, last = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)

@@ -2,7 +2,7 @@
 """The other node of a mirror, as this one sees it: one TCP port, and a greeting that says what each connection is for.
 
 The caller sends the greeting first, 40 bytes in clear: magic, kind, node, mirror, token. If the nodes have keys, mutual
-TLS 1.3 follows. All kinds but CONTROL need a token that the primary has sent over the control connection.
+TLS 1.3 follows. All kinds but CONTROL need a token that the caller has sent over the control connection.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ConnectionKind(IntEnum):
 
     @property
     def wire_name(self) -> str:
-        """The name of this kind in the message that tells the secondary to expect a connection."""
+        """The name of this kind in the message that tells the peer to expect a connection."""
         return self.name.lower()
 
 

@@ -64,7 +64,7 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
     out, into = b"", b""  # from plain to TLS, from TLS to plain
     with contextlib.suppress(OSError):
         while True:
-            poll = select.poll()  # not select(): it refuses descriptors above 1023, and a data path has more
+            poll = select.poll()  # not select(): it refuses descriptors above 1023, and a receiver may have those
             for each, to_send, received in ((tls, out, into), (plain, into, out)):
                 if wanted := (select.POLLOUT if to_send else 0) | (0 if received else select.POLLIN):
                     poll.register(each, wanted)

@@ -15,7 +15,7 @@ class AckMode(StrEnum):
     """What must have happened before an operation returns, while the peer is in sync."""
 
     STRICT = "strict"
-    """A write returns when the peer has applied it and all before it; an fsync when both disks have the data."""
+    """A write or rename returns when the peer has applied it and all before it; an fsync when both disks have them."""
     BARRIER = "barrier"
     """A write returns when it is queued for the peer; a rename when the peer has it; an fsync when both disks do."""
     ASYNC = "async"

@@ -2,7 +2,8 @@
 """The arbiter: a register that names the valid generation of the mirror's data, changed by compare-and-swap.
 
 All safety rests on one rule. A node becomes primary, or goes on without its peer, only after it has changed the
-register from the generation of its copy to a new generation. If both nodes try, only one succeeds.
+register from the generation of its copy to a new generation. If both nodes try, only one succeeds. The
+exceptions are a forced claim (`Claim.forced`), and a primary that finds the register lost (`claims.rewrite_register`).
 
 The farm's voters, a witness (a third machine) or a store keep one register for both nodes. The *operator's arbiter* is
 not a machine: each node keeps a register of its own in a file, which does not show what the other node did. Then a
@@ -86,8 +87,8 @@ def decide(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
 def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordered: bool) -> RegisterAnswer:
     """Decide on a claim of `node` by that node's own register.
 
-    `ordered`: the claim carries out an order to promote, which is the administrator's word that the other node is not
-    primary. Without such an order only a primary that lost its peer may change the register.
+    `ordered`: the claim carries out an order to promote, or the peer's handover. Either says that the other node is not
+    primary. Without `ordered`, only a node that is primary already may change the register.
     """
     if register.generation != claim.new and not ordered and claim.reason is not ClaimReason.ALONE:
         return RegisterAnswer(False, register)

@@ -5,9 +5,9 @@ A node writes a claim into its record before it sends the claim. While the claim
 register may have changed or not. The node makes no other claim then. A primary, or a node that is being promoted,
 repeats it unchanged. Any other node, as after a restart, only reads the register.
 
-A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is no longer being
-promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion. Only a
-forced claim begins its generation in any phase (`_granted`).
+A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is neither primary
+nor being promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
+Only a forced claim begins its generation in any phase (`_granted`).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None
 
 
 def ask_arbiter(state: MirrorState, now_ns: int) -> None:
-    """Send the open claim, if there is one, and again after `claim_retry_ns` if the arbiter does not answer."""
+    """If a claim is open, send it or read the register. `MirrorCore.tick` repeats that after `claim_retry_ns`."""
     if state.record.claim is None:
         return
     state.claim_at_ns = now_ns + state.settings.claim_retry_ns
@@ -222,7 +222,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     skipped = {"bases": frozenset[Generation]()} if claim.forced else {}
     state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **skipped)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
-    state.tally_goal = None  # An earlier data path waited for that. The new one numbers its syncs anew.
+    state.tally_goal = None  # It belongs to an earlier mount. The new mount numbers its DisksSynced from 1.
     state.earlier_hello = None
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())

@@ -4,7 +4,7 @@
 The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
 on return" is on the disk before the next command begins. A command that names an event for its end
 (`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Every other command has taken
-effect before the next begins. Safety rests on that: the receiver must be gone before the directory is mounted.
+effect before the next begins. Safety rests on that: StopReceiving must have ended before StartServing begins.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class ClaimRegister:
-    """Send a claim to the arbiter. `ordered`: it carries out an order to promote. Event: ClaimAnswered, or none."""
+    """Send a claim to the arbiter. `ordered`: see `arbiter.decide_by_operator`. Event: ClaimAnswered, or none."""
 
     claim: Claim
     ordered: bool
@@ -74,8 +74,7 @@ class SendToPeer:
 class SetGate:
     """From now on this gate says what an operation needs before it returns.
 
-    CLOSED also ends the stream of changes. Nothing else would end it: the control connection may stay open when this
-    node stops being primary.
+    CLOSED also ends the stream of changes to the peer. The control connection may stay open.
     """
 
     gate: AckGate
@@ -90,8 +89,8 @@ class StartServing:
 class StopServing:
     """Stop serving the directory to applications.
 
-    With `when_idle`, operations under way go on, and the event ServingEnded follows the last one. Otherwise they
-    fail: on return none of them touches the disk any more, and no event follows.
+    With `when_idle`, programs get some seconds to close their files, and the event ServingEnded follows the unmount.
+    Otherwise operations under way fail: on return none of them touches the disk any more, and no event follows.
     """
 
     when_idle: bool
@@ -162,7 +161,7 @@ class ClearActivityLog:
 
 @dataclass(frozen=True, slots=True)
 class Verify:
-    """Compare both copies while they are in use. Event: VerifyEnded.
+    """Compare both copies while they are in use. Event: VerifyEnded, or none if the comparison fails.
 
     With `repair`, also send what differs. The event then comes only when both disks have the repair. Otherwise: 1. a
     power loss brings the wrong contents back; 2. the node that has them is promoted.

@@ -5,8 +5,8 @@
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
 counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
-resync overwrites. *Consistent*: the copy holds the data as they were at one moment. Such a copy may
-still be older than the peer's.
+resync overwrites. *Consistent*: the copy holds the data as they were at one moment. Such a copy may still be older than
+the peer's.
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
 `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
@@ -27,9 +27,9 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
    node sends the claim, it records that the peer may be stale. If the claim is denied, the other node took over: the
    primary steps down at once and keeps its activity log.
 4. *Unsynced data.* Before a node becomes primary, its activity log covers what it has received and not synced.
-5. *Follow.* A copy may be overwritten only by a copy whose history contains its generation. Before the first change the
-   target records that its copy is not to be trusted. The target may have been a primary that crashed while it wrote, so
-   the resync also covers what the target's activity log names.
+5. *Follow.* A consistent copy may be overwritten only by a copy whose history contains its generation. Before the first
+   change the target records that its copy is not to be trusted. The target may have been a primary that crashed while
+   it wrote, so the resync also covers what the target's activity log names.
 6. *End of a resync.* When nothing is left to send, the primary first stops acknowledging without the peer, and then
    says `Done`. The target flushes, records that it is consistent, clears its activity log, and then answers.
 7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
@@ -306,7 +306,7 @@ class MirrorCore:
         return shake_hands(state.hello(), state.peer_hello, alone=state.gate is AckGate.ALONE)
 
     def _act_on_peer(self, now_ns: int) -> None:
-        """Decide what to do about the peer. Called after every change in what either node says of itself."""
+        """Decide what to do about the peer. Called after a `Hello`, an arbiter's answer, or when the disk has room."""
         state = self._state
         claims.drop_outdated_claim(state)
         source.finish_resync(state, now_ns)

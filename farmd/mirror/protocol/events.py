@@ -23,14 +23,14 @@ class Recovered:
 
 @dataclass(frozen=True, slots=True)
 class Ordered:
-    """The administrator gave an order."""
+    """The administrator, farmd or the agent itself gave an order."""
 
     order: Order
 
 
 @dataclass(frozen=True, slots=True)
 class PeerConnected:
-    """The peer is connected. The transport has checked that it is the right node of the right mirror."""
+    """The peer is connected. If the nodes have keys, the agent has checked the peer's certificate."""
 
     session: int
 
@@ -45,7 +45,7 @@ class PeerSaid:
 
 @dataclass(frozen=True, slots=True)
 class PeerLost:
-    """The connection ended, timed out or carried nonsense. The data path takes nothing from it any more."""
+    """The connection ended, timed out or carried nonsense. On a primary the agent has ended the stream, too."""
 
     session: int
 

@@ -44,7 +44,7 @@ class Cause(StrEnum):
     """The administrator named this node's files as the mirror's first content."""
     PROMOTED = "promoted"
     ALONE = "alone"
-    """A primary lost its peer and went on."""
+    """A primary went on without its peer, or claimed a register that was lost or may name a given-up copy."""
     FORCED = "forced"
     """The administrator accepted a loss."""
 
@@ -74,7 +74,7 @@ class Relation(StrEnum):
     BEHIND = "behind"
     """The peer's copy is a later state of this node's copy."""
     DIVERGED = "diverged"
-    """Split brain: each has a generation that the other does not know. `handshake.compare` adds restored nodes."""
+    """Split brain: each copy has a generation that the other does not know, or a restored node has begun one."""
 
 
 def relation(mine: Generation, my_history: History, theirs: Generation, their_history: History) -> Relation:

@@ -50,7 +50,7 @@ class Hello:
     """See `tally`. None: the node runs a release that keeps no tally."""
 
     def is_restored(self, other: Hello) -> bool:
-        """Whether this node was set back to an earlier moment, so that it lacks writes that it shared with `other`."""
+        """Whether this node's tally is far behind that of `other`: it was restored from a snapshot, or it is new."""
         return self.tally is not None and other.tally is not None and self.tally + RESTORED_GAP <= other.tally
 
 
@@ -86,7 +86,11 @@ class Consistent:
 
 @dataclass(frozen=True, slots=True)
 class Resigned:
-    """From the primary: I am not primary any more, and you have all that I acknowledged. `handover`: take over."""
+    """From the primary: I am not primary any more. `handover`: take over.
+
+    It follows a checkpoint, so the peer has all that was acknowledged. A primary whose disk has failed sends it at
+    once: then the peer has only what the `AckMode` promises.
+    """
 
     generation: Generation
     handover: bool

@@ -41,7 +41,7 @@ class MirrorRecord:
     """
 
     mirror: bytes
-    """The mirror's identity: 16 bytes, drawn when it was created."""
+    """The mirror's identity: 16 bytes, the same on both nodes."""
     node: NodeId
     generation: Generation = BLANK
     """The generation of this copy. A half-synced copy keeps its last generation, or has `BecomeTarget.base`."""
@@ -106,7 +106,7 @@ def decode_slots(data: bytes) -> tuple[MirrorRecord, int] | None:
         if any(slot):
             try:
                 found.append(_decode(slot))
-            except (ValueError, IndexError, struct.error) as error:  # the last two: a forged checksum
+            except (ValueError, IndexError, struct.error) as error:  # the last two: nonsense with a right checksum
                 causes.append(str(error))
     if not found and causes:
         raise RecordDamaged("; ".join(causes))

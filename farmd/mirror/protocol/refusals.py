@@ -14,7 +14,7 @@ GIVE_UP = "`farmctl mirror resync NAME --give-up`"
 
 
 def denied(state: MirrorState, register: Register) -> Refused:
-    """The arbiter denied the claim: its register is not at this copy's generation."""
+    """The register is not at this copy's generation: the arbiter has said so, or the peer's `Hello` shows it."""
     mine, registered = state.record.generation, register.generation
     if registered == BLANK:
         return Refused(

@@ -146,8 +146,8 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
     order, state.resign_order = state.resign_order, None
     state.persist(was_primary=False)
     if message is not None:
-        # Send the message before closing the gate, because that ends the stream. Otherwise: 1. the peer sees the stream
-        # end, and disconnects; 2. it never gets this message, and nobody takes over.
+        # Send the message first: closing the gate ends the stream, and may take long. Otherwise: 1. the peer sees the
+        # stream end, and disconnects after `peer_timeout_s`; 2. it never gets this message, and nobody takes over.
         state.send(message)
     state.set_gate(AckGate.CLOSED)
     if message is None and state.session is not None:

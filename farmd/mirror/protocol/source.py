@@ -24,7 +24,7 @@ def why_no_resync(state: MirrorState) -> str:
             f"the disk of this copy failed, so {peer}'s is left as it is. If the files here are intact, run "
             "`farmctl mirror resync NAME` here. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with "
-            "--accept stale"  # If the peer has no snapshot, it refuses this order and names the right one.
+            "--accept stale"  # A half-synced peer without a snapshot refuses this order, and names the right one.
         )
     if theirs is not None and theirs.full and theirs.consistent:
         return (
@@ -46,9 +46,9 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         return
     record = state.record
     if theirs.generation == BLANK and record.claim is None and record.history[-1].cause is not Cause.FIRST:
-        # The peer's copy was given up. The register may still name its generation, and would then deny this node's next
-        # claim to go on alone. Only this node has a copy, so this node may claim whatever the register holds. The
-        # resync ends only when that is granted: see `finish_resync`.
+        # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
+        # would then deny this node's next claim to go on alone. Only this node has a copy, so this node may claim
+        # whatever the register holds. The resync ends only when that is granted: see `finish_resync`.
         claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
     mine = state.hello()

@@ -166,7 +166,7 @@ class MirrorState:
     compare_all_next: bool = False
     """The next resync must compare everything. An order to resync sets this, and so does `source.on_space_freed`."""
     promotion: Promote | None = None
-    """The order to promote that waits for the arbiter."""
+    """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
     resign_order: Demote | Stop | None = None
     """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS

@@ -27,6 +27,7 @@ class MirrorStatus:
     full: bool
     """The copy's disk has no room left."""
     resync_halted: bool
+    """See `source.is_resync_halted`."""
     peer_history: History
     why: str
     """One sentence: the copies are in sync, or why they are not."""

@@ -84,7 +84,7 @@ class Options:
     probe_bytes: int = 0
     excluded: tuple[str, ...] = ()
     from_disk: bool = False
-    """Read contents past the page cache, which also shows data that the disk failed to write."""
+    """Read contents from the disk itself. The page cache would also show data that the disk failed to write."""
     before: Path | None = None
     """The file with the node's record from before the resync (`CopySnapshot.before`). It need not exist.
 
@@ -181,7 +181,7 @@ class ChecksumRun:
         self._progress.rate_bytes_s, self._progress.read_bytes_s = rate_bytes_s, read_bytes_s
 
     def findings(self) -> Iterator[Difference]:
-        """The differences found so far, in no order, also those that a copying pass has removed."""
+        """The differences found so far, in no order, also those that a copying pass has mended."""
         fd = self._report.fileno()
         offset = 0
         while len(head := os.pread(fd, _HEAD.size, offset)) == _HEAD.size:

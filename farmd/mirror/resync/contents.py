@@ -25,8 +25,8 @@ _ASK_BYTES = 64 << 20
 _ASKS = 4
 """At most this many requests for digests may be unanswered.
 
-The answers to this many requests fit into any socket buffer. With more: 1. the target blocks while it sends answers;
-2. the primary blocks while it sends data, and neither node reads.
+Their answers, about 16 KiB each, must fit into the sockets' buffers. Otherwise: 1. the target blocks while it sends
+answers; 2. the primary blocks while it sends data, and neither node reads.
 """
 _ZEROS = bytes(CHUNK_BYTES)
 
@@ -58,7 +58,7 @@ class FileSender:
         self.content_bytes = 0
 
     def send_whole(self, path: bytes, fd: int, st: os.stat_result) -> None:
-        """Send all of a file; compare it first if it is large. Raises PeerError, OSError."""
+        """Send all of a file; compare it first if it is larger than `INLINE_BYTES`. Raises PeerError, OSError."""
         if st.st_size > INLINE_BYTES:
             self.send_differing(path, [(0, st.st_size)])
             return

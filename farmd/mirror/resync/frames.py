@@ -134,7 +134,7 @@ class FrameSocket:
         if op is Op.FAILED:
             raise PeerError("the peer", str(meta.get("text")), "See `farmctl mirror status` there")
         if op is not Op.ANSWER:
-            raise PeerError("the peer", "it sent something else than an answer", "See that both run the same farmd")
+            raise PeerError("the peer", "it sent something other than an answer", "See that both run the same farmd")
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
@@ -185,7 +185,7 @@ def path_from(text: Any, *, root: bool = False) -> bytes:
     if path == b"" and root:
         return path
     if b"\0" in path or any(part in (b"", b".", b"..") for part in path.split(b"/")):
-        raise ValueError("a path that leads nowhere below the directory")
+        raise ValueError("a path that is not below the replicated directory")
     return path
 
 

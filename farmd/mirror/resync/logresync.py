@@ -27,7 +27,7 @@ _QUICK_S = 0.25
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
 """If no more than this differs, the resync freezes changes at once and makes its last round."""
 _SYNC_BYTES = 512 << 20
-"""After a round that sent more than this, both disks are synced, so that another resync need not send it again."""
+"""If a round sent more than this and left nothing, both disks are synced: no later resync need send it again."""
 
 
 @dataclass(slots=True)
@@ -137,7 +137,7 @@ class LogResync:
             raise PeerError("the peer", "it did not send its activity log", "See that both run the same farmd")
         if meta.get("everything"):
             raise LogWrong("the target's log", "it says that anything may differ", "Everything is compared")
-        with FieldsOf("a list of its log"):
+        with FieldsOf("an activity log"):
             files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
 
@@ -224,7 +224,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 if extent.kind is ExtentKind.WHOLE:
                     paths.add(found.path)
                 elif not stat.S_ISREG(found.st.st_mode):
-                    # Only the directory's attributes may differ. Listed in `paths`, it would be sent with all below it.
+                    # Of a directory only the attributes may differ. In `paths`, it would be sent with all below it.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])

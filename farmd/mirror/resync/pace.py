@@ -7,9 +7,10 @@ application writes. Otherwise the rate falls: the slower the applications are, t
 then skips a sample, because data queued at the old rate still delays applications. The rate stays between floor and
 ceiling, so a resync always ends.
 
-The controller measures the applications' usual latency before the resync. It measures again when the rate has been low
-for a while, because applications may have become slower by their own load. They would then never reach their old speed,
-and the rate would never rise. DRBD's dynamic resync controller has the same aim.
+The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
+the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
+load. They would then never reach their old speed, and the rate would never rise. DRBD's dynamic resync controller has
+the same aim.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Pace:
     ceiling_bytes_s: int = 0
     """0: as fast as the link and the disks allow."""
     floor_bytes_s: int = 4 << 20
-    """A resync never gets slower than this, however busy applications are, or it might never end."""
+    """The lowest rate, however busy applications are, so that a resync ends. Only a lower ceiling overrides it."""
     slowdown: float = 2.0
     """How many times as long as usual changes and syncs of applications may take during a resync."""
 
@@ -58,7 +59,7 @@ class Latency:
     now_ns: float | None = None
 
     def sampled(self, ns: float | None, *, learns: bool) -> Latency:
-        """Add a sample: the mean since the last one.
+        """Add a sample: the present average latency; None if there was no such operation since the last sample.
 
         `learns`: the resync is so slow that the sample counts as usual.
         """
@@ -74,7 +75,10 @@ class Latency:
 
     @property
     def times(self) -> float:
-        """The present latency divided by the usual one. 1: within TOLERANCE_NS; infinite: the usual one is unknown."""
+        """The present latency divided by the usual latency.
+
+        1 if there is no present latency, or it is at most TOLERANCE_NS higher. Infinite if the usual one is unknown.
+        """
         if self.now_ns is None:
             return 1.0
         if self.usual_ns is None:
@@ -102,7 +106,7 @@ class Controller:
         return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> Controller:
-        """Add a sample: the mean latencies since the last one, in nanoseconds; None if there was no such operation."""
+        """Add a sample: the present average latencies, in nanoseconds; None if there was no such operation."""
         if self.to_ignore:
             return replace(self, to_ignore=self.to_ignore - 1)
         learns = self.low >= LEARN_AFTER

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One round of a resync from the log: sends the target everything that a batch of the log names.
+"""One round of a resync from the log: sends the target a *batch*, which is what the log names at one moment.
 
 Names are sent first (a directory before what is in it), then files with several names, then contents, and at last the
 attributes of directories. Excluded paths are left out.
 
-A file with several names is sent only when all of them are known. The log knows the names that changed, and at most one
-more. If others are missing, `inodepaths.names_of` looks for them after this round, and the next round sends the file.
+If a round must make a path equal whose file has several names, it needs all those names. The log knows the names that
+changed, and at most one more. If others are missing, `inodepaths.names_of` looks for them after this round, and the
+next round sends the file. To send only changed contents or attributes, one name is enough.
 """
 
 from __future__ import annotations
@@ -259,7 +260,7 @@ class RoundSender:
                 self._link.send(Op.LINK, {"p": path.hex(), "to": first.hex()})
 
     def _send_first_name(self, path: bytes) -> None:
-        """Send the file under one of its names. It must be there before it can get the others."""
+        """Send the file under one of its names. The target must have the file before it can link the other names."""
         with beneath.opened(self._root, path, os.O_PATH) as fd:
             if fd is None:
                 return
