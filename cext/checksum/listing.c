@@ -193,7 +193,7 @@ static int reconcile_self(struct target *target, struct listing *listing)
 			      : 0;
 }
 
-int listing_end(struct target *target, struct listing *listing, uint8_t flags)
+int listing_end(struct target *target, struct listing *listing, uint8_t flags, int error)
 {
 	struct folder *folder = listing->folder;
 	int result = 0;
@@ -207,7 +207,7 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags)
 		result = folder_again(target, folder, "");
 	} else if (flags & ENTRIES_UNREADABLE) {
 		folder->may_differ = 1;
-		run_report(&target->run, CHECKSUM_UNREADABLE, EIO, folder->path, "");
+		run_report(&target->run, CHECKSUM_UNREADABLE, error, folder->path, "");
 	} else if (!listing->have_self) {
 		return run_fail(&target->run, EPROTO,
 				"the peer sent invalid data: a list of names without its directory");

@@ -16,7 +16,7 @@ enum content_kind {
 enum entries_flag {
 	ENTRIES_LAST = 1,
 	ENTRIES_GONE = 2,
-	ENTRIES_UNREADABLE = 4
+	ENTRIES_UNREADABLE = 4 // a u8 with the errno follows
 };
 enum folder_flag {
 	FOLDER_FORCE = 1 // must be listed, whatever its digest

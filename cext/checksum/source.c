@@ -187,8 +187,12 @@ static void serve_list(struct source *source, struct request *request, struct sc
 	begin_entries(&listing);
 	if (fd < 0 || tree_stat(fd, "", &self) || list_one(&listing, fd, &self, scratch) ||
 	    tree_each(fd, scratch, list_wanted, &listing)) {
-		flags |= errno == ENOENT || errno == ENOTDIR ? ENTRIES_GONE : ENTRIES_UNREADABLE;
+		int error = errno;
+
+		flags |= error == ENOENT || error == ENOTDIR ? ENTRIES_GONE : ENTRIES_UNREADABLE;
 		begin_entries(&listing);
+		if (flags & ENTRIES_UNREADABLE)
+			put_u8(listing.body, (uint8_t)error);
 	}
 	send_entries(&listing, flags);
 }

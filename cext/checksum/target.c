@@ -94,6 +94,7 @@ static int take_entries(struct target *target, struct slot *slot, struct reader 
 {
 	struct entry_message wanted;
 	uint8_t flags = take_u8(body);
+	int error = flags & ENTRIES_UNREADABLE ? take_u8(body) : 0;
 
 	while (!body->bad && body->at < body->end) {
 		if (take_entry(body, &wanted))
@@ -109,7 +110,7 @@ static int take_entries(struct target *target, struct slot *slot, struct reader 
 		return 0;
 	struct listing *listing = slot->listing;
 
-	if (listing_end(target, listing, flags))
+	if (listing_end(target, listing, flags, error))
 		return -1;
 	slot->listing = NULL;
 	slot->busy = 0;

@@ -156,7 +156,8 @@ int remove_entry(struct target *target, struct listing *listing, const struct en
 struct listing *listing_begin(struct target *target, const char *path);
 int listing_entry(struct target *target, struct listing *listing, const struct entry_message *wanted);
 // Deletes what the source does not have, and gives the directory its own metadata.
-int listing_end(struct target *target, struct listing *listing, uint8_t flags);
+// `error`: why the source could not list the directory, if `flags` say so.
+int listing_end(struct target *target, struct listing *listing, uint8_t flags, int error);
 void listing_free(struct listing *listing);
 
 // contents.c: makes the contents of files equal

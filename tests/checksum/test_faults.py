@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import socket
@@ -332,3 +333,14 @@ def test_a_limit_of_reading_is_kept_on_each_side(pair: tuple[Path, Path], size: 
         taking.close()
         giving.close()
         assert time.monotonic() - since > 0.8, "6 MB less what may burst, at 4 MB/s"
+
+
+def test_a_directory_that_cannot_be_listed_is_not_blamed_on_the_disk(pair: tuple[Path, Path]) -> None:
+    (pair[0] / "closed").mkdir(mode=0)
+    lines = (
+        "import pathlib, sys; from tests.checksum.rig import run\n"
+        "print({one.error for one in run(*map(pathlib.Path, sys.argv[1:])).findings if one.error})"
+    )
+    unprivileged = ["setpriv", "--bounding-set", "-dac_override,-dac_read_search"]
+    said = subprocess.check_output([*unprivileged, sys.executable, "-c", lines, *pair], text=True)
+    assert said.strip() == str({errno.EACCES})

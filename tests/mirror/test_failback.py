@@ -536,6 +536,18 @@ def test_a_file_that_the_target_does_not_have_is_a_lie(pair: LogPair) -> None:
         pair.fail_back()
 
 
+def test_more_missing_files_than_one_answer_names_are_not_forgotten(pair: LogPair) -> None:
+    made = files(pair.mount, 1100)  # So many that the first round is not frozen.
+    pair.fail_back()
+    pair.await_empty_log()
+    pair.part()
+    for file in made:
+        poke(file, 5, b"changed")
+        (pair.copy / file.relative_to(pair.mount)).unlink()
+    with pytest.raises(AssertionError, match="the peer lacks many files"):
+        pair.fail_back()
+
+
 BITMAP: dict[str, Any] = {"paths": [], "folders": [], "files": []}
 LIES: list[dict[str, Any]] = [
     {},

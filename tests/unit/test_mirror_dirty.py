@@ -388,6 +388,25 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
     assert list(batch.fine.values()) == [1]
 
 
+@pytest.mark.parametrize("logs_unsynced", [False, True])
+def test_nothing_of_a_damaged_journal_is_believed_later(tmp_path: Path, logs_unsynced: bool) -> None:
+    """The journal was written under other exclusions, and the administrator goes back to those."""
+    path, other = SlowEvents(), bytes(len(MIRROR))
+    path.is_stuck = False
+    for _ in range(2):  # Both halves.
+        clear(file := tmp_path / "journal", MIRROR)
+    keeper = logkeeper.LogKeeper(
+        cast(MirrorFileSystem, path), file, other, print, pytest.fail, logs_unsynced=logs_unsynced
+    )
+    with keeper.changing() as log:
+        log.received_is_synced()
+    keeper.close()
+
+    assert load(file, other).everything
+    with pytest.raises(JournalDamaged):
+        load(file, MIRROR)
+
+
 def test_nobody_waits_for_a_log_whose_disk_has_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The thread that would answer has ended. The node could not unmount meanwhile."""
 

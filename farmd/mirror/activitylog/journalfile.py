@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -72,22 +72,26 @@ class JournalFile:
         return True
 
 
+def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
+    """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
+
+    A damaged file is replaced. Editions begin at 1 again, so a reader could take a block that is left in the old file
+    for a part of the new journal.
+    """
+    with ExitStack() as opened:
+        file = opened.enter_context(closing(JournalFile(path, mirror)))
+        with suppress(JournalDamaged):
+            bitmap = None if file.is_new else file.read()
+            opened.pop_all()
+            return file, bitmap
+    os.unlink(path)
+    return JournalFile(path, mirror), None
+
+
 def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> None:
     """Begin an empty journal, or one that holds `bitmap`. Raises OSError."""
-    file = JournalFile(path, mirror)
-    try:
-        if not file.is_new:
-            try:
-                file.read()
-            except JournalDamaged:
-                # Start with a new file. Editions begin at 1 again, so a reader could take a block left in the old file
-                # for the newest edition.
-                os.unlink(path)
-                file.close()
-                file = JournalFile(path, mirror)
+    with closing(open_for_writing(path, mirror)[0]) as file:
         file.begin(bitmap or Bitmap())
-    finally:
-        file.close()
 
 
 def load(path: Path, mirror: bytes) -> Bitmap:

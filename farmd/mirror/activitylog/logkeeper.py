@@ -22,8 +22,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, KernelError, reason
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, Bitmap, Extent, ExtentKind, Place, extent_of_name, touched
-from farmd.mirror.activitylog.journal import JournalDamaged
-from farmd.mirror.activitylog.journalfile import JournalFile
+from farmd.mirror.activitylog.journalfile import open_for_writing
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
@@ -59,11 +58,9 @@ class LogKeeper:
         self.fs, self._tell, self._failed = fs, tell, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
         """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest that `may_forget` has got."""
-        self._file = JournalFile(path, mirror)
-        try:
-            bitmap = self._file.read()
-        except JournalDamaged:
-            bitmap = Bitmap(everything=True)
+        self._file, bitmap = open_for_writing(path, mirror)
+        if bitmap is None:
+            bitmap, logs_unsynced = Bitmap(everything=True), False
         if logs_unsynced:
             bitmap.everything = False
         self._log = ActivityLog(Bounds(), bitmap)

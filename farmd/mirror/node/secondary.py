@@ -14,7 +14,8 @@ Messages between the two agents, beside those of the core. The field `KIND` name
     both ways          register   which arbiter this node asks (`place`)
                        old-application  whether a module's application may still run on this node (`may_run`)
 
-A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`.
+A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
+runs on either node: the node that runs it then sends the messages "from the primary".
 """
 
 from __future__ import annotations

@@ -177,11 +177,8 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     elif is_log:
         step_down(state, text)
     elif not state.disk_failed:
-        state.publish(
-            MirrorEventType.DISK_FAILED,
-            f"{text}. This node stays primary: {state.peer_name} is not in sync",
-            cause=cause,
-        )
+        stays = f". This node stays primary: {state.peer_name} is not in sync" * (state.phase is MirrorPhase.PRIMARY)
+        state.publish(MirrorEventType.DISK_FAILED, text + stays, cause=cause)
     state.disk_failed = True
 
 

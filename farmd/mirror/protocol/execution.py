@@ -137,7 +137,8 @@ def _verify(state: MirrorState, order: VerifyOrder) -> None:
 def _give_up(state: MirrorState, order: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
-        step = "It follows the primary already: nothing is to be done." if follows else "Demote this node first."
+        step = "Demote this node first." if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
+        step = "It follows the primary already: nothing is to be done." if follows else step
         state.refuse(order, refusals.wrong_role("resync --give-up", str(state.phase), step))
         return
     state.persist(generation=BLANK, consistent=False, history=(), bases=frozenset(), claim=None, was_primary=False)

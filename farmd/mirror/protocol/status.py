@@ -58,6 +58,10 @@ def _why(state: MirrorState) -> str:
         )
     if state.phase is MirrorPhase.PRIMARY:
         return _why_primary(state)
+    if state.phase is MirrorPhase.RESIGNING:
+        return "this node is about to stop being primary: it waits for programs to leave, and syncs the disks"
+    if state.phase is MirrorPhase.CLAIMING:
+        return "this node is about to become primary: it waits for the arbiter"
     if state.phase is MirrorPhase.SECONDARY:
         return "in sync: this copy may be promoted"
     if state.phase is MirrorPhase.TARGET:

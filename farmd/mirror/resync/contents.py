@@ -54,7 +54,8 @@ class FileSender:
     ) -> None:
         self._root, self._link, self._paced, self._missing_there = root, link, paced, missing_there
         self._asks: deque[_Ask] = deque()
-        self.files = 0
+        self.sent: set[bytes] = set()
+        """The paths of the files whose contents or attributes were sent."""
         self.content_bytes = 0
 
     def send_whole(self, path: bytes, fd: int, st: os.stat_result) -> None:
@@ -66,7 +67,7 @@ class FileSender:
         if data is not None:
             meta = {"p": path.hex(), "n": st.st_nlink, "a": attributes.read(fd, st)}
             self._link.send(Op.SMALL, meta, data)
-            self.files += 1
+            self.sent.add(path)
             self._count(len(data))
 
     def _read_small(self, path: bytes) -> bytes | None:
@@ -146,7 +147,7 @@ class FileSender:
     def _begin(self, path: bytes, fd: int, st: os.stat_result, *, whole: bool = False) -> None:
         meta = {"p": path.hex(), "n": st.st_nlink, "size": st.st_size, "a": attributes.read(fd, st), "whole": whole}
         self._link.send(Op.FILE, meta)
-        self.files += 1
+        self.sent.add(path)
 
     def _send_range(self, fd: int, offset: int, length: int) -> None:
         while length:

@@ -61,7 +61,10 @@ class Op(IntEnum):
     META = 12
     """Attributes of a directory. Sent last, because changes in the directory move its time."""
     CONFIRM = 13
-    """Answer with the paths at which an expected file was missing. `durable`: sync the disk first."""
+    """Answer with the paths at which an expected file was missing, and whether there are `more` than those.
+
+    `durable`: sync the disk first.
+    """
     ANSWER = 14
     """Target: the answer to ASK or CONFIRM. From the primary: the resync is over."""
     FAILED = 15

@@ -224,7 +224,7 @@ class LogResyncTarget:
         if meta.get("durable"):
             beneath.sync_each(self._file_systems)
         missing, self._missing = self._missing, []
-        self._answer({"missing": missing})
+        self._answer({"missing": missing[:_MOST_MISSING], "more": len(missing) > _MOST_MISSING})
 
     # ---- inside ----
 
@@ -235,7 +235,7 @@ class LogResyncTarget:
         return path
 
     def _note_missing(self, path: str) -> None:
-        if len(self._missing) < _MOST_MISSING:
+        if len(self._missing) <= _MOST_MISSING:
             self._missing.append(path)
 
     def _answer(self, meta: Meta, data: bytes = b"") -> None:

@@ -104,7 +104,7 @@ class RoundSender:
     @property
     def files(self) -> int:
         """How many files were sent, in part or as a whole."""
-        return self._files.files + self._specials
+        return len(self._files.sent) + self._specials
 
     @property
     def content_bytes(self) -> int:
@@ -128,6 +128,8 @@ class RoundSender:
             missing = [path_from(text, root=True) for text in answer["missing"]]
         for path in missing:
             self._missing_there(path)
+        if answer.get("more"):
+            raise LogWrong("the activity log", "the peer lacks many files that it names", "Everything is compared")
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
