@@ -318,7 +318,7 @@ class ActivityLog:
         return sum(mask.bit_count() for extent, mask in self._fine.items() if extent.kind is ExtentKind.DATA) <= blocks
 
     def counts(self) -> tuple[int, int]:
-        """How many blocks of files differ or may differ, and how many files and names have something to send."""
+        """How many blocks the DATA extents mark, and how many files and names have something to send."""
         extents = set().union(self._fine, self._suspect, self._sending.fine, self._sending.suspect)
         blocks = sum(self._marked_blocks(extent).bit_count() for extent in extents if extent.kind is ExtentKind.DATA)
         return blocks, len({extent.handle for extent in extents})

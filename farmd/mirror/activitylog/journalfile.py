@@ -75,8 +75,8 @@ class JournalFile:
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
     """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
 
-    A damaged file is replaced. Editions begin at 1 again, so a reader could take a block that is left in the old file
-    for a part of the new journal.
+    A damaged file is replaced, because editions begin at 1 again. If the file were kept, a reader could take one of its
+    old blocks for a part of the new journal.
     """
     with ExitStack() as opened:
         file = opened.enter_context(closing(JournalFile(path, mirror)))

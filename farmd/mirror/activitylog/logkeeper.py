@@ -109,7 +109,10 @@ class LogKeeper:
             return self._log.everything
 
     def counts(self) -> dict[str, int | bool]:
-        """What the peer may lack: bytes (in blocks of 64 KiB), files and names. `dirty_more`: anything may differ."""
+        """What the peer may lack: bytes (in blocks of 64 KiB), files and names. `dirty_more`: anything may differ.
+
+        Only DATA extents count as bytes. A file that is marked as a whole, or a moved directory, adds none.
+        """
         with self._lock:
             blocks, files = self._log.counts()
             return {"dirty_bytes": blocks * BLOCK_BYTES, "dirty_files": files, "dirty_more": self._log.everything}
