@@ -125,7 +125,7 @@ def start(session: Session, name: NameArgument) -> None:
     """Run this node's part of the mirror from now on.
 
     It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
-    `farmctl mirror promote` here, or `swap` on the other node.
+    `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails while both are in sync.
     """
     _order(session, name, "start", {})
 

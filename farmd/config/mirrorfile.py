@@ -324,7 +324,7 @@ def as_data(config: MirrorConfig) -> dict[str, Any]:
 
 def as_text(config: MirrorConfig) -> str:
     """Return the file's contents. Default values are left out."""
-    lines = ["# Made by `farmctl mirror create`.", *_lines(config)]
+    lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_lines(config)]
     for each in config.directories:
         lines += ["", "[[directory]]", *_lines(each)]
     return "\n".join([*lines, ""])

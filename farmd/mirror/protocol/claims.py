@@ -189,7 +189,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
     elif state.phase is MirrorPhase.CLAIMING:
         _become_primary(state, now_ns, claim)
     elif claim.forced:
-        # The administrator gave up the peer's copy. That stays true even if this node is no longer being promoted.
+        # The administrator has decided that this copy counts. That holds even if this node is no longer being promoted.
         state.begin_generation(now_ns, claim, Cause.FORCED)
     # Otherwise this node restarted, or the answer came too late. Nothing was written under the new generation, so the
     # claim stays open until this node is promoted. Beginning the generation now would be unsafe: 1. the administrator
@@ -232,8 +232,9 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
     """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no consistent copy.
 
-    The arbiter denies even this claim if the register's epoch is not lower. The node then calls this again with the
-    `register` of that denial, and the new claim has a higher epoch.
+    The arbiter denies even this claim if the register's epoch is not lower. A primary, or a promotion that accepts a
+    loss, then calls this again with the `register` of that denial, and the new claim has a higher epoch. A promotion
+    with `--accept first` is refused instead.
     """
     mine = state.record.generation
     seen = register.generation.epoch if register else 0

@@ -286,7 +286,7 @@ class MirrorCore:
             return
         state.disk_failed = True
         if state.record.was_primary or not state.record.consistent:
-            return  # A former primary stays consistent: it may have the only copy of its last writes.
+            return  # A primary that crashed or stepped down stays consistent: only it may have its last writes.
         state.persist(consistent=False)
         state.publish(
             MirrorEventType.DISK_FAILED,
