@@ -16,7 +16,7 @@ struct scan {
 	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
 	uint64_t names;
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
-	struct buffer *stamps; // the stamps for the memo, once the directory is known to be equal
+	struct buffer *stamps; // for the memo; the target adds them only if the directory is equal
 	// called for each directory in the folder; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);
 	void *context;

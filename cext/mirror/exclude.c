@@ -32,9 +32,9 @@ static bool ask(struct mirror *fs, struct inode *parent, const char *name,
 {
 	char path[EXCLUDE_PATH_BYTES];
 
-	// If the path is too long for the buffer, only `name` is matched against the patterns.
 	if (!*fs->patterns)
 		return false;
+	// If the path is too long for the buffer, only `name` is matched against the patterns.
 	return about(fs->patterns, path_of(fs, parent, name, path, sizeof(path)) ? path : name);
 }
 
