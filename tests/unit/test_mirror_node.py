@@ -14,11 +14,11 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import KernelError, Refused
+from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
@@ -49,6 +49,7 @@ from farmd.mirror.protocol.commands import (
     ReadRegister,
     SendToPeer,
     StartServing,
+    Verify,
 )
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
@@ -475,3 +476,51 @@ def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monk
         assert await answers == [error, None, None]
 
     asyncio.run(check())
+
+
+def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the peer would ask the new arbiter and this node the old one, and both could be promoted."""
+
+    async def story() -> None:
+        save(tmp_path, replace(CONFIG, arbiter="file:/new"))
+        agent = _agent(tmp_path)
+        agent.config = replace(CONFIG, arbiter="file:/old")
+        agent.core.handle(0, Recovered(True))
+        watch = AddressWatch(agent, tmp_path)
+        with monkeypatch.context() as broken:
+            broken.setattr("farmd.mirror.node.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", "")))
+            with pytest.raises(Refused):
+                await watch._look()
+        assert (agent.config.arbiter, "still asks its old arbiter" in agent.trouble) == ("file:/old", True)
+        await watch._look()
+        assert (agent.config.arbiter, agent.trouble) == ("file:/new", "")
+
+    asyncio.run(story())
+
+
+def test_a_resync_that_is_cancelled_while_it_attaches_is_ended_and_detached(tmp_path: Path) -> None:
+    """Otherwise the data path would keep a stream to a lost peer, refuse to go on alone, and suspend I/O for good."""
+
+    async def story() -> None:
+        primary, child = _agent(tmp_path).primary, AsyncMock()
+        child.do.side_effect = [asyncio.CancelledError(), {}, {}]
+        primary._child, primary._mounted = child, True
+        with socket.socket() as sock, pytest.raises(asyncio.CancelledError):
+            await primary.resync_from_log(sock, sock, 1, 1, 0)
+        await primary.detach()
+        assert [call.args[0] for call in child.do.call_args_list] == ["resync", "end-resync", "detach"]
+
+    asyncio.run(story())
+
+
+def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(tmp_path: Path) -> None:
+    async def story() -> None:
+        agent = _agent(tmp_path)
+        with pytest.raises(FarmError):
+            await agent.comparisons.begin(PassMode.VERIFY, 0.01, connected=True)
+        agent.comparisons.verify(Verify(1, False))
+        assert agent.comparisons.job is None
+
+    asyncio.run(story())

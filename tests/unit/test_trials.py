@@ -230,3 +230,21 @@ def test_a_clone_deletes_nothing_through_a_link_that_has_replaced_a_folder(tmp_p
 
     assert (clone.place / "folder").readlink() == outside
     assert (outside / "file").read_text() == "text"
+
+
+def test_a_clone_keeps_the_files_that_moved_into_a_new_folder_of_the_same_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("farmd.mirror.node.clone._YOUNG_NS", 0)
+    source, place = tmp_path / "source", tmp_path / "place"
+    (source / "a/sub").mkdir(parents=True)
+    (source / "a/sub/file").write_text("rows")
+    clone = DirectoryClone(source, place)
+    clone.follow()
+
+    (source / "b").mkdir()
+    (source / "a/sub").rename(source / "b/sub")
+    (source / "b").rename(source / "a")
+    clone.follow()
+
+    assert contents(place) == contents(source)

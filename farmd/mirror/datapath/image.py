@@ -148,6 +148,9 @@ class Image:
         except FileNotFoundError as error:
             step = "Put it back, or create the mirror anew with --image"
             raise KernelError(f"{self._directory}/{IMAGE_FILE}", "the image is not there", step) from error
+        except OSError as error:
+            cause = f"the image cannot be opened ({error.strerror})"
+            raise KernelError(f"{self._directory}/{IMAGE_FILE}", cause, "See the kernel's log (`dmesg`)") from error
         try:
             with scoped(file):
                 return loop_on(file)

@@ -14,7 +14,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import load
 from farmd.mirror.connection.control import KIND
@@ -27,6 +27,7 @@ from farmd.mirror.protocol.state import MirrorPhase
 _LOOK_S = 2.0
 _READ_S = 10.0
 """Seconds between two readings of the register, while it holds this node's generation."""
+_STILL_OLD = "this node still asks its old arbiter"
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
@@ -62,11 +63,16 @@ class AddressWatch:
             (is_alone or self._peer_arbiter == wanted) and now.record.claim is None
         )
         if wanted != agent.config.arbiter and may_change:
-            agent.config = replace(agent.config, arbiter=wanted)
-            agent.arbiter = arbiters.make(agent.config, agent.folder, agent.files.keys)
+            changed = replace(agent.config, arbiter=wanted)
+            try:
+                agent.arbiter = arbiters.make(changed, agent.folder, agent.files.keys)
+            except (OSError, FarmError) as error:
+                agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
+                raise
+            agent.config = changed  # Only now: the peer changes to the arbiter that this setting names.
             self._read_at_s = 0.0
-            if agent.arbiter_silence() is not None:
-                agent.trouble = ""  # The trouble was that the old arbiter did not answer.
+            if agent.arbiter_silence() is not None or agent.trouble.startswith(_STILL_OLD):
+                agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")

@@ -48,12 +48,16 @@ class DirectoryClone:
     def follow(self) -> None:
         """One round. Raises OSError."""
         found: dict[str, tuple[int, int, int]] = {}
+        made: set[str] = set()  # Folders that this round has made. They lack even files that have not changed.
         for path, about in self._walk():
             now = about.st_ino, stat.S_IFMT(about.st_mode), about.st_ctime_ns
+            is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS  # Before the copying, which may take long.
             before = self._known.pop(path, None)
-            if before != now:
-                self._copy(path, about, is_new=before is None or before[:2] != now[:2])
-            is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS
+            is_new = before is None or before[:2] != now[:2] or os.path.dirname(path) in made
+            if is_new or before != now:
+                self._copy(path, about, is_new=is_new)
+            if is_new and stat.S_ISDIR(about.st_mode):
+                made.add(path)
             found[path] = (*now[:2], -1) if is_young else now
         for path in self._known:  # The paths still listed here are gone from the source.
             # Skip a path whose parent is no folder any more. The path was removed with that folder, and a symlink in

@@ -51,6 +51,8 @@ class Comparisons:
         self._resync, self._primary, self._post = resync, primary, post
         self._tasks, self._order, self._epoch = tasks, order, epoch
         self.job: Job | None = None
+        self._ordered: Job | None = None
+        """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
         """A repair of the peer's copy has begun and is not complete. Stays true if it fails."""
 
@@ -69,10 +71,11 @@ class Comparisons:
         if what is PassMode.DIFF:
             self._tasks.start(self._compare(job, self._diff()))
             return job
+        self._ordered = job
         try:
             await self._order(VerifyOrder(repair), timeout_s)
         except FarmError:
-            self.job = before
+            self.job, self._ordered = before, None
             raise
         return job
 
@@ -89,10 +92,11 @@ class Comparisons:
             self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
 
     def verify(self, command: do.Verify) -> None:
-        """Start the verify that `begin` ordered: the core has allowed it."""
-        assert self.job is not None, "only `begin` orders a verify"
-        self.job.state, self.job.result = "running", {}  # The order may have waited while a connection was lost.
-        self._tasks.start(self._compare(self.job, self._verify(command)))
+        """Start the verify that `begin` ordered: the core has allowed it. Does nothing if the order has timed out."""
+        job, self._ordered = self._ordered, None
+        if job is not None:
+            job.state, job.result = "running", {}  # The order may have waited while a connection was lost.
+            self._tasks.start(self._compare(job, self._verify(command)))
 
     async def _diff(self) -> dict[str, Any]:
         began = time.monotonic()

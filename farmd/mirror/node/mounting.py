@@ -42,6 +42,8 @@ class Mounting:
         self._send = send
         self._mounted: LogKeeper | None = None
         self._sending = Background("a resync", send)
+        self._attaching = threading.Lock()
+        """A resync attaches its stream before `end-resync` is answered, or never. The agent then detaches it."""
         self._link: FrameSocket | None = None
         self._rate_bytes_s = 0
         """Limit of a resync while applications write; 0: none."""
@@ -107,7 +109,7 @@ class Mounting:
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 logs_unsynced=bool(log.get("logs_unsynced")),
-                synced=self._tell_synced if log.get("has_tally") else None,  # The agent may be of an older release.
+                synced=self._tell_synced if log.get("has_tally") else None,  # An agent of 2eff607d has none.
             )
         except BaseException:
             fs.unmount(force=True)
@@ -147,7 +149,8 @@ class Mounting:
 
     def _end_resync(self, _: Message, __: list[int]) -> None:
         """Abort the resync: the agent knows that the peer is gone. The connection may notice that much later."""
-        self._sending.is_over = True
+        with self._attaching:
+            self._sending.is_over = True
         if (link := self._link) is not None:
             link.abort()
 
@@ -200,8 +203,7 @@ class Mounting:
 
     def _send_log(self, order: Message, link: FrameSocket, stream: int) -> LogResyncResult:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
-        if self._sending.is_over:
-            raise KernelError("the resync", "it was ended", "It is tried again when the peer is back")
+        self._raise_if_ended()
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
         resync = LogResync(self._keeper, self._root, link, rate, freeze_s, self._excluded)
@@ -209,9 +211,15 @@ class Mounting:
 
         def attach() -> None:
             self._find_names()
-            self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
+            with self._attaching:
+                self._raise_if_ended()
+                self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
 
         return resync.run(attach)
+
+    def _raise_if_ended(self) -> None:
+        if self._sending.is_over:
+            raise KernelError("the resync", "it was ended", "It is tried again when the peer is back")
 
     def _close(self) -> None:
         if self._link is not None:

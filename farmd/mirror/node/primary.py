@@ -141,7 +141,7 @@ class PrimarySide:
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
-        if self._child is not None and self._paired:
+        if self._child is not None:  # Also without `_paired`: a resync may have been cancelled while it attached.
             self._paired = False
             with contextlib.suppress(KernelError):
                 await self._child.do("detach")
@@ -166,12 +166,12 @@ class PrimarySide:
         """Unmount when no program has files open, or after `idle_wait_s` seconds anyway. Posts ServingEnded."""
         self._unmounting = True
         end = time.monotonic() + self.idle_wait_s
-        while self._child is not None and self._mounted:
+        while (child := self._child) is not None and self._mounted:
             late = time.monotonic() > end
             try:
                 if self._image is not None:
                     await asyncio.to_thread(self._image.close if late else self._image.unmount)
-                await self._child.do("unmount", keep=True, force=late)
+                await child.do("unmount", keep=True, force=late)
                 self._mounted = False
             except KernelError as error:
                 if late:
@@ -322,8 +322,8 @@ class PrimarySide:
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
         ended = self._begins("resync")
-        await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
         try:
+            await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
             result = await ended
         except asyncio.CancelledError:
             # The peer is gone. The data path's own connection might notice that only after many minutes.
