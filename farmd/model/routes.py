@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Delivery `directed`: to which nodes a packet goes on if its bucket has moved, and which node announces VIPs. Pure.
 
-If a bucket moved more than once, several live nodes (*holders*) may have connections of it. Every node of a view lists
+If a bucket moved more than once, several members (*holders*) may have connections of it. Every node of a view lists
 them in the same order, lowest number first: layer 0 names the first holder of each bucket (or `NOBODY`), layer 1 the
 second. A packet that the owner does not know goes to the first holder, and from each holder to the next.
 """

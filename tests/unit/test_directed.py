@@ -21,11 +21,12 @@ from farmd.cluster.engine.directed import Directed
 from farmd.cluster.protocol.binary import WireError
 from farmd.cluster.protocol.commands import Announce, WriteRoutes
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.messages import ClusterMessage, Macs, Propose, Start, decode, encode
+from farmd.cluster.protocol.messages import ClusterMessage, Macs, Promise, Propose, Start, decode, encode
+from farmd.cluster.protocol.serving import start_of
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.routes import KernelRoutes
 from farmd.host.launch import PlainProcesses
-from farmd.model.buckets import BUCKETS, NO_OWNERS
+from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
 from farmd.model.nodes import NodeId
 from farmd.model.routes import following, holders
 from farmd.model.view import ConfigId, View
@@ -72,6 +73,17 @@ def test_routes_are_written_when_a_view_starts_and_not_before() -> None:
     (written,) = play.routes()
     assert written == WriteRoutes(after.owners, (following(N2, after.owners[0], layers),))
     assert set(written.following[0]) == {0, 255}
+
+
+def test_a_node_that_was_left_out_of_the_view_is_no_holder() -> None:
+    """It answers the proposal over a second network, but the frames of clients do not reach it."""
+    play = DirectedPlaybook()
+    play.serving()
+    after = view(2, ALL - {N1}, view(1))
+    play.receive(N0, Propose(after, False, ()))
+    promises = {node: Promise(after.ballot, True, (ALL_BUCKETS,)) for node in (N0, N1)}
+    (layers,) = start_of(play.node._state, promises).holders
+    assert {node for layer in layers for node in layer} == {N0, NOBODY}
 
 
 def test_other_farms_have_routes_for_a_delivery_that_comes() -> None:

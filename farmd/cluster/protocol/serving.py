@@ -257,8 +257,10 @@ def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
                 contested[group] |= plane & ~state.view.share(group, node, state.plane_of)
     if not state.settings.directed:
         return Start(state.view.ballot, tuple(contested))
+    # Only members are holders. Frames may not reach an unfit node, so the holders behind it would get nothing.
+    held = {node: planes for node, planes in claims.items() if node in state.view.members}
     layers = tuple(
-        holders(each, {node: planes[group] for node, planes in claims.items() if len(planes) > group})
+        holders(each, {node: planes[group] for node, planes in held.items() if len(planes) > group})
         for group, each in enumerate(owners)
     )
     return Start(state.view.ballot, tuple(contested), layers)
