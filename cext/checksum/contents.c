@@ -40,6 +40,11 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	job->meta_differs = meta_differs;
 	job->inode = mine->local.inode;
 	job->fd = job->disk_fd = -1;
+	if (wanted->links > 1) { // the caller has called links_note()
+		job->links = links_of(target, listing);
+		job->source_inode = wanted->inode;
+		links_find(job->links, wanted->inode)->job = job;
+	}
 	memcpy(job->name, wanted->name, length);
 	put(&job->xattrs, wanted->xattrs, wanted->xattrs_length);
 	if (target->last_job)
@@ -55,16 +60,14 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 
 static void job_free(struct target *target, struct file_job *job)
 {
-	struct folder *folder = job->folder;
-
 	if (job->fd >= 0)
 		close(job->fd);
 	if (job->disk_fd >= 0)
 		close(job->disk_fd);
+	folders_release(target, job);
+	free(job->waiting.data);
 	free(job->xattrs.data);
 	free(job);
-	folder->files--;
-	folder_done(target, folder);
 }
 
 static void dequeue(struct target *target)
@@ -353,7 +356,7 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 	if (status == SEGMENT_CHANGED || status == SEGMENT_GONE)
 		job->changed = 1;
 	if (status == SEGMENT_ERROR) {
-		job->folder->may_differ = 1;
+		job->unreadable = 1;
 		run_report(run, CHECKSUM_UNREADABLE, (int)(code & 4095), job->folder->path, job->name);
 	}
 	slot->busy = 0;

@@ -120,3 +120,40 @@ void folder_done(struct target *target, struct folder *folder)
 	free(folder->path);
 	free(folder);
 }
+
+int folder_await(struct target *target, struct folder *folder, const struct link_name *inode)
+{
+	if (!inode->job) {
+		folder->may_differ |= inode->may_differ;
+		return 0;
+	}
+	put(&inode->job->waiting, &folder, sizeof(folder));
+	if (inode->job->waiting.failed)
+		return target_fail(target, ENOMEM, "linking", folder->path, "");
+	folder->files++;
+	return 0;
+}
+
+static void release(struct target *target, struct folder *folder, int may_differ)
+{
+	folder->may_differ |= may_differ;
+	folder->files--;
+	folder_done(target, folder);
+}
+
+void folders_release(struct target *target, struct file_job *job)
+{
+	struct link_name *inode = job->links ? links_find(job->links, job->source_inode) : NULL;
+	int may_differ = job->changed || job->unreadable;
+	struct folder *folder;
+
+	if (inode) {
+		inode->job = NULL;
+		inode->may_differ = may_differ;
+	}
+	for (size_t at = 0; at < job->waiting.used; at += sizeof(folder)) {
+		memcpy(&folder, job->waiting.data + at, sizeof(folder));
+		release(target, folder, may_differ);
+	}
+	release(target, job->folder, may_differ);
+}

@@ -172,6 +172,8 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 		verdict->finding = there ? CHECKSUM_TYPE : CHECKSUM_MISSING;
 	}
 	other = wanted->links > 1 && !S_ISDIR(wanted->meta.mode) ? other_name(target, listing, wanted) : NULL;
+	if (other && folder_await(target, listing->folder, other))
+		return -1;
 	if (other && verdict->is != NAME_NEW && mine->local.inode == other->target)
 		return 0;
 	if (other) {

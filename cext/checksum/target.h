@@ -42,6 +42,10 @@ struct file_job {
 	uint64_t differing;
 	uint32_t requests;	 // under way
 	int changed, other_size; // the file changed or vanished meanwhile; the two sizes differed
+	int unreadable;		 // the source could not read a part
+	struct links *links;	 // the table that has `source_inode`; NULL if the file has one name
+	uint64_t source_inode;
+	struct buffer waiting; // pointers to the directories that hold further names of the file
 	char name[];
 };
 
@@ -114,6 +118,10 @@ void scan_for_memo(struct target *target, const char *folder);
 int folder_again(struct target *target, struct folder *folder, const char *name);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
+// The directory holds a further name of `inode`. So it is equal only when the job for the first name has ended well.
+int folder_await(struct target *target, struct folder *folder, const struct link_name *inode);
+// The job has ended: calls folder_done() for each directory that holds a name of its file.
+void folders_release(struct target *target, struct file_job *job);
 
 static inline struct digest name_key(struct target *target, const char *name)
 {
