@@ -63,6 +63,11 @@ int64_t frame_parse(const unsigned char *data, size_t length, uint64_t key, uint
 	return HEAD_SIZE + (int64_t)size;
 }
 
+static uint64_t heard_ns(const struct channel *channel)
+{
+	return __atomic_load_n(&channel->last_heard_ns, __ATOMIC_RELAXED);
+}
+
 static int write_all(struct channel *channel, struct iovec *parts, int count)
 {
 	struct run *run = channel->run;
@@ -77,8 +82,11 @@ static int write_all(struct channel *channel, struct iovec *parts, int count)
 			poll(&ready, 1, POLL_MS);
 			if (run_stopping(run))
 				return -1;
-			if (steady_ns() - since > run->options->timeout_ms * 1000000ull)
-				return run_fail(run, ETIMEDOUT, "the peer accepted no data for %u ms",
+			// A peer that still pings is only busy: the target's receiving thread also deletes and writes.
+			uint64_t heard = heard_ns(channel);
+
+			if (steady_ns() - (heard > since ? heard : since) > run->options->timeout_ms * 1000000ull)
+				return run_fail(run, ETIMEDOUT, "the peer accepted no data and was silent for %u ms",
 						run->options->timeout_ms);
 			continue;
 		}
@@ -191,7 +199,7 @@ static int fill(struct channel *channel)
 
 	if (got > 0) {
 		channel->count += (size_t)got;
-		channel->last_heard_ns = steady_ns();
+		__atomic_store_n(&channel->last_heard_ns, steady_ns(), __ATOMIC_RELAXED);
 		COUNT(run, bytes_received, (uint64_t)got);
 		return 0;
 	}
@@ -201,8 +209,7 @@ static int fill(struct channel *channel)
 		return run_fail(run, errno, "the connection broke while receiving: %s", strerror(errno));
 	struct pollfd ready = {.fd = channel->in, .events = POLLIN};
 
-	if (poll(&ready, 1, POLL_MS) == 0 &&
-	    steady_ns() - channel->last_heard_ns > run->options->timeout_ms * 1000000ull)
+	if (poll(&ready, 1, POLL_MS) == 0 && steady_ns() - heard_ns(channel) > run->options->timeout_ms * 1000000ull)
 		return run_fail(run, ETIMEDOUT, "the peer was silent for %u ms", run->options->timeout_ms);
 	return run_stopping(run) ? -1 : 0;
 }

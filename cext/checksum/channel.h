@@ -49,8 +49,9 @@ struct channel {
 	pthread_mutex_t lock;	 // guards all that is sent
 	struct buffer waiting;	 // small frames that wait to be sent together
 	uint64_t send_key, send_number, last_sent_ns;
-	uint64_t receive_key, receive_number, last_heard_ns;
-	unsigned char *data; // received, not yet taken
+	uint64_t receive_key, receive_number;
+	uint64_t last_heard_ns; // the receiving thread writes it, and sending threads read it; it orders nothing
+	unsigned char *data;	// received, not yet taken
 	size_t first, count;
 	pthread_t pinger;
 	int pinging, closing;
