@@ -18,6 +18,7 @@
 #define HEAD_SIZE     16u
 #define POLL_MS	      200
 #define PING_AFTER_NS 1000000000ull
+#define LAST_WORDS_NS 1000000000ull // how long a failed run goes on sending, to end its frame and say why
 #define LAZY_BYTES    2048u
 
 uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a, size_t a_length, const void *b,
@@ -68,26 +69,43 @@ static uint64_t heard_ns(const struct channel *channel)
 	return __atomic_load_n(&channel->last_heard_ns, __ATOMIC_RELAXED);
 }
 
+// Waits up to POLL_MS for room in the connection, which last took data at `since`. -1: waiting is of no use any more.
+static int await_room(struct channel *channel, uint64_t since)
+{
+	struct run *run = channel->run;
+	struct pollfd ready = {.fd = channel->out, .events = POLLOUT};
+
+	if (run_stopping(run)) {
+		if (!channel->give_up_ns)
+			channel->give_up_ns = steady_ns() + LAST_WORDS_NS;
+		if (steady_ns() > channel->give_up_ns || __atomic_load_n(&channel->peer_has_failed, __ATOMIC_RELAXED))
+			return -1;
+	}
+	if (poll(&ready, 1, POLL_MS) > 0)
+		return 0;
+	// A peer that still pings is only busy: the target's receiving thread also deletes and writes.
+	uint64_t heard = heard_ns(channel);
+
+	if (steady_ns() - (heard > since ? heard : since) > run->options->timeout_ms * 1000000ull)
+		return run_fail(run, ETIMEDOUT, "the peer accepted no data and was silent for %u ms",
+				run->options->timeout_ms);
+	return 0;
+}
+
 static int write_all(struct channel *channel, struct iovec *parts, int count)
 {
 	struct run *run = channel->run;
 	uint64_t since = steady_ns();
 
+	if (channel->is_torn)
+		return -1;
+	channel->is_torn = 1;
 	while (count) {
 		ssize_t wrote = writev(channel->out, parts, count);
 
 		if (wrote < 0 && errno == EAGAIN) {
-			struct pollfd ready = {.fd = channel->out, .events = POLLOUT};
-
-			poll(&ready, 1, POLL_MS);
-			if (run_stopping(run))
+			if (await_room(channel, since))
 				return -1;
-			// A peer that still pings is only busy: the target's receiving thread also deletes and writes.
-			uint64_t heard = heard_ns(channel);
-
-			if (steady_ns() - (heard > since ? heard : since) > run->options->timeout_ms * 1000000ull)
-				return run_fail(run, ETIMEDOUT, "the peer accepted no data and was silent for %u ms",
-						run->options->timeout_ms);
 			continue;
 		}
 		if (wrote < 0 && errno == EINTR)
@@ -106,6 +124,7 @@ static int write_all(struct channel *channel, struct iovec *parts, int count)
 			parts->iov_len -= (size_t)wrote;
 		}
 	}
+	channel->is_torn = 0;
 	return 0;
 }
 
@@ -150,9 +169,9 @@ int channel_send_lazily(struct channel *channel, uint8_t type, const struct buff
 {
 	if (body->failed)
 		return run_fail(channel->run, ENOMEM, "out of memory");
+	HOLD_LOCK(&channel->lock);
 	if (run_stopping(channel->run))
 		return -1;
-	HOLD_LOCK(&channel->lock);
 	add_waiting(channel, type, body);
 	if (channel->waiting.failed)
 		return run_fail(channel->run, ENOMEM, "out of memory");
@@ -174,9 +193,9 @@ int channel_send_with(struct channel *channel, uint8_t type, const struct buffer
 	if (used + length > FRAME_MAX)
 		return run_fail(channel->run, EMSGSIZE, "a message of %zu bytes is too long to send to the peer",
 				used + length);
+	HOLD_LOCK(&channel->lock);
 	if (run_stopping(channel->run))
 		return -1;
-	HOLD_LOCK(&channel->lock);
 	return send_locked(channel, type, body ? body->data : NULL, used, data, length);
 }
 
@@ -220,6 +239,7 @@ static int heard_failure(struct channel *channel, struct frame *frame)
 	uint32_t code = take_u32(&frame->body);
 
 	take_string(&frame->body, text, sizeof(text));
+	__atomic_store_n(&channel->peer_has_failed, 1, __ATOMIC_RELAXED);
 	return run_fail(channel->run, code < 4096 && !frame->body.bad ? (int)code : EPROTO, "the peer has stopped: %s",
 			text);
 }
@@ -340,8 +360,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 	return channel->pinging ? 0 : run_fail(run, EAGAIN, "threads cannot be started");
 }
 
-// Tells the peer why the run failed, if the connection takes it at once. Frames that still wait go first: frames are
-// numbered, and the peer takes a frame that comes out of order for damaged.
+// Tells the peer why the run failed, if the connection takes it within LAST_WORDS_NS.
 static void say_failure(struct channel *channel)
 {
 	struct run *run = channel->run;
@@ -349,11 +368,8 @@ static void say_failure(struct channel *channel)
 
 	put_u32(&body, (uint32_t)run->error->code);
 	put_string(&body, run->error->text, strnlen(run->error->text, 390));
-	if (body.failed)
-		return;
-	add_waiting(channel, FRAME_FAIL, &body);
-	if (!channel->waiting.failed && write(channel->out, channel->waiting.data, channel->waiting.used) < 0)
-		errno = 0;
+	if (!body.failed && !channel->waiting.failed)
+		send_locked(channel, FRAME_FAIL, body.data, body.used, NULL, 0);
 }
 
 void channel_close(struct channel *channel)
