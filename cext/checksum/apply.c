@@ -32,18 +32,27 @@ int apply_make(int folder, const struct entry_message *wanted)
 	}
 }
 
+struct deletion {
+	struct run *run;
+	char first[NAME_BYTES]; // the first directory that delete_flat() has met
+};
+
 // Deletes an entry that is no directory; stops at the first directory.
 static int delete_flat(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
-	char *first = context; // the first directory, of NAME_BYTES bytes
+	struct deletion *deletion = context;
 
 	(void)scratch;
+	if (run_stopping(deletion->run)) {
+		errno = ECANCELED;
+		return -1;
+	}
 	if (entry->local.mount_root) {
 		errno = EBUSY;
 		return -1;
 	}
 	if (S_ISDIR(entry->meta.mode)) {
-		memcpy(first, entry->name, entry->name_length + 1);
+		memcpy(deletion->first, entry->name, entry->name_length + 1);
 		return 1;
 	}
 	return unlinkat(folder, entry->name, 0) && errno != ENOENT ? -1 : 0;
@@ -67,11 +76,12 @@ static int lift(int root, const char *top, int folder, const char *name)
 
 // Deletes what is in `path` until it meets a directory, whose name it appends to `path`; if that would be too long, it
 // calls lift() instead. 1: it met a directory; 0: nothing is left in `path`; -1 and errno.
-static int go_down(int root, const char *top, char path[PATH_BYTES], struct scratch *scratch)
+static int go_down(struct run *run, int root, const char *top, char path[PATH_BYTES], struct scratch *scratch)
 {
-	char first[NAME_BYTES];
+	struct deletion deletion = {.run = run};
+	const char *first = deletion.first;
 	AUTO_CLOSE int fd = tree_open_folder(root, path);
-	int result = fd < 0 ? -1 : tree_each(fd, scratch, delete_flat, first);
+	int result = fd < 0 ? -1 : tree_each(fd, scratch, delete_flat, &deletion);
 	size_t length = strlen(path);
 
 	if (result != 1)
@@ -94,15 +104,15 @@ static int go_up(int root, char path[PATH_BYTES])
 }
 
 // Deletes all below `path`. Goes down to a directory that holds no other, deletes it, and goes on in its parent. So it
-// needs no recursion and keeps no directories open.
-static int delete_tree(int root, const char *path, struct scratch *scratch)
+// needs no recursion and keeps no directories open. `path` is one name in `root`, so it leaves room for lift()'s names.
+static int delete_tree(struct run *run, int root, const char *path, struct scratch *scratch)
 {
 	char at[PATH_BYTES];
 	size_t top = strlen(path);
 
 	memcpy(at, path, top + 1);
 	for (;;) {
-		int result = go_down(root, path, at, scratch);
+		int result = go_down(run, root, path, at, scratch);
 
 		if (result < 0 || (result == 0 && strlen(at) == top))
 			return result;
@@ -111,24 +121,15 @@ static int delete_tree(int root, const char *path, struct scratch *scratch)
 	}
 }
 
-int apply_delete(int root, int folder, const char *path, const char *name, int is_folder, struct scratch *scratch)
+int apply_delete(struct run *run, int folder, const char *name, int is_folder, struct scratch *scratch)
 {
-	char whole[PATH_BYTES];
-
-	if (is_folder) {
-		if (path_join(whole, path, name)) {
-			errno = ENAMETOOLONG;
-			return -1;
-		}
-		if (delete_tree(root, whole, scratch))
-			return -1;
-	}
+	if (is_folder && delete_tree(run, folder, name, scratch))
+		return -1;
 	return unlinkat(folder, name, is_folder ? AT_REMOVEDIR : 0) && errno != ENOENT ? -1 : 0;
 }
 
 // Makes a directory at `path`, whose last part is `name`. If something else is there, deletes that first.
-static int make_folder(int root, const char *path, const char *name, struct scratch *scratch, folder_made made,
-		       void *context)
+static int make_folder(int root, const char *path, const char *name, folder_made made, void *context)
 {
 	size_t above = name > path ? (size_t)(name - path) - 1 : 0;
 	char parent[PATH_BYTES] = "";
@@ -140,14 +141,14 @@ static int make_folder(int root, const char *path, const char *name, struct scra
 
 	if (there && S_ISDIR(entry.meta.mode))
 		return 0;
-	if (fd < 0 || (there && apply_delete(root, fd, "", name, 0, scratch)) ||
+	if (fd < 0 || (there && unlinkat(fd, name, 0) && errno != ENOENT) ||
 	    (mkdirat(fd, name, 0700) && errno != EEXIST))
 		return -1;
 	made(context, path, there);
 	return 0;
 }
 
-int apply_folder(int root, const char *folder, struct scratch *scratch, folder_made made, void *context)
+int apply_folder(int root, const char *folder, folder_made made, void *context)
 {
 	char path[PATH_BYTES], *slash;
 	int fd = tree_open_folder(root, folder);
@@ -159,7 +160,7 @@ int apply_folder(int root, const char *folder, struct scratch *scratch, folder_m
 		slash = strchr(name, '/');
 		if (slash)
 			*slash = 0;
-		if (make_folder(root, path, name, scratch, made, context))
+		if (make_folder(root, path, name, made, context))
 			return -1;
 		if (slash)
 			*slash = '/';

@@ -9,10 +9,10 @@
 // Opens a directory of the target. Makes the directory and its parents if they are missing, and replaces anything else
 // that has their names. Calls `made` for each new directory; `replaced`: something else was there. -1 and errno.
 typedef void (*folder_made)(void *context, const char *folder, int replaced);
-int apply_folder(int root, const char *folder, struct scratch *scratch, folder_made made, void *context);
-// Deletes `name` and all below it. `folder` is the open directory that holds it, and `path` is that directory's path.
+int apply_folder(int root, const char *folder, folder_made made, void *context);
+// Deletes `name` and all below it. `folder` is the open directory that holds it. Gives up if the run stops.
 // Does not enter other mounts: EBUSY or EXDEV.
-int apply_delete(int root, int folder, const char *path, const char *name, int is_folder, struct scratch *scratch);
+int apply_delete(struct run *run, int folder, const char *name, int is_folder, struct scratch *scratch);
 // Makes a new entry: an empty file, a directory, symlink, device, FIFO or socket.
 int apply_make(int folder, const struct entry_message *wanted);
 // Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because changing the owner clears

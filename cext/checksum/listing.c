@@ -62,7 +62,7 @@ static int open_folder(struct target *target, struct listing *listing)
 	int is_missing = listing->fd < 0 && (errno == ENOENT || errno == ENOTDIR || errno == ELOOP);
 
 	if (is_missing && target->writes && before_change(target) == 0)
-		listing->fd = apply_folder(root, path, &target->scratch, folder_was_made, target);
+		listing->fd = apply_folder(root, path, folder_was_made, target);
 	if (listing->fd >= 0 || (is_missing && !target->writes))
 		return 0;
 	return target_fail(target, errno, "opening", path, "");

@@ -29,10 +29,10 @@ static int set_meta(struct target *target, struct listing *listing, const struct
 
 int remove_entry(struct target *target, struct listing *listing, const struct entry *mine)
 {
-	int is_folder = S_ISDIR(mine->meta.mode), root = target->run.options->root_fd;
+	int is_folder = S_ISDIR(mine->meta.mode);
 	const char *path = listing->folder->path;
 
-	if (before_change(target) || apply_delete(root, listing->fd, path, mine->name, is_folder, &target->scratch))
+	if (before_change(target) || apply_delete(&target->run, listing->fd, mine->name, is_folder, &target->scratch))
 		return target_fail(target, errno, "deleting", path, mine->name);
 	return 0;
 }
