@@ -61,9 +61,10 @@ static int open_folder(struct target *target, struct listing *listing)
 	listing->fd = tree_open_folder(root, path);
 	int is_missing = listing->fd < 0 && (errno == ENOENT || errno == ENOTDIR || errno == ELOOP);
 
+	listing->is_mounted_over = listing->fd < 0 && errno == EXDEV;
 	if (is_missing && target->writes && before_change(target) == 0)
 		listing->fd = apply_folder(root, path, folder_was_made, target);
-	if (listing->fd >= 0 || (is_missing && !target->writes))
+	if (listing->fd >= 0 || listing->is_mounted_over || (is_missing && !target->writes))
 		return 0;
 	return target_fail(target, errno, "opening", path, "");
 }
@@ -96,7 +97,7 @@ int listing_entry(struct target *target, struct listing *listing, const struct e
 		return run_fail(&target->run, EPROTO,
 				"the peer sent invalid data: its list of %s is out of order or has a name twice",
 				*listing->folder->path ? listing->folder->path : "the replicated directory");
-	return reconcile(target, listing, wanted);
+	return listing->is_mounted_over ? 0 : reconcile(target, listing, wanted);
 }
 
 struct extras {
@@ -140,6 +141,11 @@ static int find_extra(void *context, int folder, const char *name)
 		return 0;
 	if (tree_stat(folder, name, &entry))
 		return errno == ENOENT ? 0 : -1;
+	if (entry.local.mount_root) {
+		extras->listing->folder->may_differ = 1;
+		run_report(&target->run, CHECKSUM_UNREADABLE, EXDEV, path, name);
+		return 0;
+	}
 	run_report(&target->run, CHECKSUM_EXTRA, 0, path, name);
 	if (!target->writes)
 		return 0;
@@ -205,9 +211,10 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags, i
 			return run_fail(&target->run, ENOENT, "the directory to copy from is gone");
 		*(slash ? slash : folder->path) = 0;
 		result = folder_again(target, folder, "");
-	} else if (flags & ENTRIES_UNREADABLE) {
+	} else if (flags & ENTRIES_UNREADABLE || listing->is_mounted_over) {
 		folder->may_differ = 1;
-		run_report(&target->run, CHECKSUM_UNREADABLE, error, folder->path, "");
+		run_report(&target->run, CHECKSUM_UNREADABLE, listing->is_mounted_over ? EXDEV : error, folder->path,
+			   "");
 	} else if (!listing->have_self) {
 		return run_fail(&target->run, EPROTO,
 				"the peer sent invalid data: a list of names without its directory");

@@ -29,7 +29,8 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	} else if (!run_stopping(run)) {
 		int failed = scan_folder(&scan, run->options->root_fd, scratch);
 
-		if (failed && errno != ENOENT && errno != ENOTDIR && errno != ELOOP && errno != ECANCELED)
+		if (failed && errno != ENOENT && errno != ENOTDIR && errno != ELOOP && errno != EXDEV &&
+		    errno != ECANCELED)
 			target_fail(target, errno, "reading", job->folder, "");
 		else if (failed || scan.force || job->flags & FOLDER_FORCE || scan.names != job->names ||
 			 !digest_same(scan.sum, job->sum))

@@ -56,7 +56,8 @@ struct listing {
 	struct meta self;
 	struct buffer self_xattrs;
 	int have_self;
-	int self_code; // skip_code() of the directory's own entry
+	int self_code;	     // skip_code() of the directory's own entry
+	int is_mounted_over; // on this side the directory is a mount point, or lies below one
 };
 
 // A request under way.
