@@ -75,6 +75,7 @@ static int data_same(struct target *target, struct listing *listing, const struc
 		return -1;
 	if (target->run.options->from_disk)
 		read_past_cache(fd);
+	run_pace_reading(&target->run, mine->meta.size);
 	int result = file_digest(&target->run.secret, fd, mine->meta.size, target->scratch.data, &digest);
 
 	COUNT(&target->run, bytes_hashed, mine->meta.size);
