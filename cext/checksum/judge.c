@@ -40,8 +40,9 @@ int xattrs_same(struct target *target, int fd, const char *name, const struct en
 {
 	struct buffer theirs = {.data = (unsigned char *)(uintptr_t)wanted->xattrs, .used = wanted->xattrs_length};
 
+	*same = 0;
 	if (xattrs_read(fd, name, target->scratch.more))
-		return -1;
+		return errno == E2BIG ? 0 : -1; // E2BIG: this side has more than the source may send
 	*same = digest_same(xattrs_digest(&target->run.secret, target->scratch.more),
 			    xattrs_digest(&target->run.secret, &theirs));
 	return 0;

@@ -45,7 +45,7 @@ static int read_one(const char *path, int follow, const char *name, struct buffe
 
 	if (length < 0)
 		return errno == ENODATA ? 0 : -1;
-	if (to->used + (size_t)length > XATTRS_MAX) {
+	if (to->used + sizeof(uint16_t) + strlen(name) + sizeof(uint32_t) + (size_t)length > XATTRS_MAX) {
 		errno = E2BIG;
 		return -1;
 	}
