@@ -112,7 +112,7 @@ static int resize(const struct file_job *job, uint64_t old_size)
 	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, kept / BLOCK_SIZE * BLOCK_SIZE) : 0;
 }
 
-// 0; 1 if the target's file was replaced or removed meanwhile; -1: the run has failed.
+// 0; 1 if the target's file was replaced or removed meanwhile, or has a lease on it; -1: the run has failed.
 static int job_open(struct target *target, struct file_job *job)
 {
 	char path[PATH_BYTES];
@@ -121,7 +121,7 @@ static int job_open(struct target *target, struct file_job *job)
 	if (path_join(path, job->folder->path, job->name))
 		return target_fail(target, ENAMETOOLONG, "opening", job->folder->path, job->name);
 	job->fd = tree_open_file(target->run.options->root_fd, path, target->writes ? O_RDWR : O_RDONLY);
-	if (job->fd < 0 && (errno == ENOENT || errno == ELOOP || errno == ENOTDIR))
+	if (job->fd < 0 && (errno == ENOENT || errno == ELOOP || errno == ENOTDIR || errno == EAGAIN))
 		return 1;
 	if (job->fd < 0 || tree_stat(job->fd, "", &now))
 		return target_fail(target, errno, "opening", job->folder->path, job->name);

@@ -118,11 +118,13 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	int trusted = wanted->kind == CONTENT_KNOWN && attempt && attempt == wanted->attempt;
 	int same_xattrs = 1, same_data = 1;
 
-	if (wanted->links > 1 && links_note(target, listing, wanted, mine->local.inode))
-		return -1;
 	if (!trusted) {
 		same_data = data_same(target, listing, wanted, mine);
 		if (same_data < 0 || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
+			if (errno == EAGAIN) { // a program has a lease on it, or an attribute has just changed
+				verdict->is = NAME_CHANGING;
+				return 0;
+			}
 			if (errno != ENOENT)
 				return target_fail(target, errno, "reading", listing->folder->path, mine->name);
 			verdict->there = 0; // it was deleted after judge() had found it
@@ -131,6 +133,9 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 			return 0;
 		}
 	}
+	// Only a name that could be read may speak for the other names of its file.
+	if (wanted->links > 1 && links_note(target, listing, wanted, mine->local.inode))
+		return -1;
 	verdict->with_xattrs = !same_xattrs || !trusted;
 	verdict->other_meta = !meta_same(&wanted->meta, &mine->meta) || !same_xattrs;
 	if (S_ISREG(mine->meta.mode) && same_data != 1) {

@@ -135,7 +135,7 @@ struct verdict {
 		NAME_EQUAL,
 		NAME_FOLDER, // a directory on both sides, which is compared when it is listed itself
 		NAME_UNREADABLE,
-		NAME_CHANGING, // the source could not read it just now
+		NAME_CHANGING, // one side could not read it just now
 		NAME_LINK,     // must be another name of a file that is here already
 		NAME_NEW,      // must be made
 		NAME_BLOCKS,   // contents must be compared
