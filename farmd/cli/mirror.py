@@ -313,7 +313,13 @@ def verify(
                 f", see `dmesg` here, and then run `farmctl mirror verify {name} --repair` there"
             )
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
-        raise Unhealthy(f"mirror {name}", cause, "Run it with --repair, or `farmctl mirror resync` on the primary")
+        step = "Run it with --repair, or `farmctl mirror resync` on the primary"
+        if result["counters"]["errors"]:
+            step = (
+                "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
+                "and unmount what is mounted in the directory on either node. Then run it again"
+            )
+        raise Unhealthy(f"mirror {name}", cause, step)
 
 
 @verb()
