@@ -37,6 +37,20 @@ def test_a_file_with_a_lease_is_not_deleted_on_the_target(pair: tuple[Path, Path
     assert (target / "leased").read_text() == "older"
 
 
+@pytest.mark.parametrize("old", ["old", "older"], ids=["read for its digest", "opened for its blocks"])
+def test_a_lease_on_the_target_leaves_out_that_file_alone(pair: tuple[Path, Path], old: str) -> None:
+    source, target = pair
+    (source / "leased").write_text("new")
+    (source / "other").write_text("other")
+    (target / "leased").write_text(old)
+    with (target / "leased").open("r+") as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        outcome = run(source, target)
+    assert [one.path for one in outcome.findings if one.kind is DifferenceKind.CHANGING] == [b"leased"]
+    assert [(target / name).read_text() for name in ("leased", "other")] == [old, "other"]
+
+
 @pytest.mark.parametrize("name", ["folder", "folder/file"])
 @pytest.mark.parametrize(
     ("times", "finding", "kept"),

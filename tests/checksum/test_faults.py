@@ -302,6 +302,41 @@ def test_a_mount_below_the_source_is_named_and_not_entered(pair: tuple[Path, Pat
     assert not (target / "mnt").exists()
 
 
+@pytest.mark.parametrize("on_source", [True, False], ids=["a directory on the source", "nothing on the source"])
+def test_a_mount_below_the_target_is_named_and_not_entered(pair: tuple[Path, Path], on_source: bool) -> None:
+    source, target = pair
+    (source / "other").write_text("other")
+    if on_source:
+        (source / "mnt/folder").mkdir(parents=True)
+    (target / "mnt").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(target / "mnt")], check=True)
+    try:
+        (target / "mnt/inner").write_text("inner")
+        outcome = run(source, target)
+        assert os.listdir(target / "mnt") == ["inner"]
+    finally:
+        subprocess.run(["umount", "-l", str(target / "mnt")], check=True)
+    assert ("UNREADABLE", b"mnt", errno.EXDEV) in {(one.kind.name, one.path, one.error) for one in outcome.findings}
+    assert (target / "other").read_text() == "other"
+
+
+@pytest.mark.parametrize("end", ["source", "target"])
+def test_attributes_above_the_limit_do_not_fail_the_run(tmp_path: Path, end: str) -> None:
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(tmp_path)], check=True)  # ext4 takes no such attributes
+    try:
+        source, target = tmp_path / "source", tmp_path / "target"
+        for root in (source, target):
+            root.mkdir()
+            (root / "f").touch()
+        for letter in "abcd" if end == "source" else "abcde":  # each takes 64 KiB and one byte in a list
+            os.setxattr(tmp_path / end / "f", f"trusted.{letter}", bytes(65522))
+        found = {(one.kind.name, one.path, one.error) for one in run(source, target).findings}
+        assert found == {("UNREADABLE", b"f", errno.E2BIG) if end == "source" else ("META", b"f", 0)}
+        assert os.listxattr(target / "f") == []
+    finally:
+        subprocess.run(["umount", "-l", str(tmp_path)], check=True)
+
+
 def test_a_rate_is_kept(pair: tuple[Path, Path]) -> None:
     source, target = pair
     (source / "f").write_bytes(os.urandom(6_000_000))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.resync.checksum import Options, Reads
+from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from tests.checksum.command import Outcome
 from tests.checksum.rig import disk, run
 from tests.checksum.trees import differences
@@ -45,6 +45,19 @@ def quick(pair: tuple[Path, Path]) -> Outcome:
 def test_what_is_known_is_not_read(pair: tuple[Path, Path]) -> None:
     outcome = quick(pair)
     assert (outcome.progress.bytes_hashed, outcome.progress.files_seen) == (0, FILES)
+
+
+def test_a_file_with_names_in_two_directories_is_known_after_one_pass(pair: tuple[Path, Path]) -> None:
+    for root in pair:
+        (root / "folder").mkdir()
+        (root / "large").write_bytes(b"x" * (4 << 20))
+        os.utime(root / "large", ns=(0, 10**18))
+        os.link(root / "large", root / "folder/further")
+    time.sleep(0.1)
+    quick(pair)
+    for hidden in ("large", "further"):  # whichever name the next pass meets
+        options = Options(pair[1], mode=PassMode.VERIFY, reads=Reads.QUICK, excluded=(hidden,))
+        assert run(*pair, options, pair[0].parent / "memo").progress.bytes_hashed == 0
 
 
 def test_one_changed_file_alone_is_read(pair: tuple[Path, Path]) -> None:

@@ -228,6 +228,19 @@ def test_what_is_too_deep_to_be_compared_is_named_and_can_be_deleted(pair: tuple
     assert os.listdir(target) == []
 
 
+def test_a_tree_whose_own_path_is_nearly_the_longest_is_deleted(pair: tuple[Path, Path]) -> None:
+    source, target = pair
+    os.close(into_the_deep(source, 163, make=True))  # 32,762 bytes
+    bottom = into_the_deep(target, 163, make=True)
+    try:
+        os.mkdir("x", dir_fd=bottom)
+        os.mkdir("x/folder", dir_fd=bottom)
+        run(source, target)
+        assert os.listdir(bottom) == []
+    finally:
+        os.close(bottom)
+
+
 def test_diff_tells_how_much_a_sync_moves(pair: tuple[Path, Path]) -> None:
     source, target = pair
     (source / "f").write_bytes(os.urandom(1_000_000))
