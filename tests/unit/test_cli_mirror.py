@@ -175,6 +175,16 @@ def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, caps
     assert (code, f"{path}:" in error) == (9, True), error
 
 
+@pytest.mark.parametrize(("errors", "advice"), [(0, "Run it with --repair"), (1, "shorten paths")])
+def test_verify_advises_a_repair_only_where_it_helps(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], errors: int, advice: str
+) -> None:
+    result = {"counters": {"errors": errors, "files_changing": 0}, "differences": 1 - errors, "disk_errors": 0}
+    monkeypatch.setattr("farmd.cli.mirror._compare", lambda *_: result)
+    code, _, error = _farmctl(capsys, "mirror", "verify", "db")
+    assert (code, advice in error) == (3, True), error
+
+
 def test_the_summary_says_what_is_special() -> None:
     data: dict[str, Any] = {
         "name": "db", "node": 1, "role": "primary", "why": "in sync with node 2", "directory": "/srv/db",
