@@ -15,6 +15,8 @@ from farmd.mirror.connection.keys import Keys, check_name
 
 _CHUNK = 256 * 1024
 _HANDSHAKE_S = 5.0
+_LAST_BYTES_S = 5.0
+"""How long the peer has to take the last bytes, after the checksum engine has ended."""
 
 
 @contextlib.contextmanager
@@ -37,7 +39,12 @@ def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Itera
                 yield ours
             finally:
                 ours.close()
-                pump.join()
+                pump.join(_LAST_BYTES_S)
+                if pump.is_alive():
+                    # Not `tls.shutdown`: that first switches TLS off, and the pump could send plain text.
+                    with contextlib.suppress(OSError):
+                        socket.socket.shutdown(tls, socket.SHUT_RDWR)
+                    pump.join()
 
 
 def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> ssl.SSLSocket:
