@@ -23,7 +23,10 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         found.append(Directory(str(path.resolve()), told, image_bytes=0 if found else image_bytes, own_mount=own))
     directories = named(tuple(found))
     _refuse_duplicates(directories)
-    return tuple(replace(each, exclude=_patterns_of(each.name, exclude, directories)) for each in directories)
+    names = [each.name or Path(each.path).name for each in found]  # `named` drops the name of an only directory
+    return tuple(
+        replace(each, exclude=_patterns_of(name, exclude, names)) for each, name in zip(directories, names, strict=True)
+    )
 
 
 def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
@@ -35,9 +38,8 @@ def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
             raise BadRequest(each.path, f"it is the same directory as {other}", "Name each directory once")
 
 
-def _patterns_of(name: str, exclude: list[str], directories: tuple[Directory, ...]) -> tuple[str, ...]:
+def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:
     """The patterns for the directory `name`: those that begin with `name:`, and those without a directory's name."""
-    names = {each.name for each in directories if each.name}
     told = [pattern.partition(":") for pattern in exclude]
     return tuple(
         rest if before in names and colon else before + colon + rest

@@ -94,6 +94,16 @@ def test_a_mistake_is_told_and_changes_nothing(
     assert list((tmp_path / "data").iterdir()) == []
 
 
+@pytest.mark.parametrize(("told", "name"), [("wal=", "wal"), ("", "data")])
+def test_an_exclusion_may_name_the_only_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], told: str, name: str
+) -> None:
+    words = _create(tmp_path, "--exclude", f"{name}:*.tmp", "--exclude", "other:x")
+    words[words.index("--directory") + 1] = f"{told}{tmp_path}/data"
+    assert _farmctl(capsys, *words)[0] == 0
+    assert load(tmp_path / "mirrors/db").exclude == ("*.tmp", "other:x")
+
+
 def test_several_directories_are_named_and_have_their_own_exclusions(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
