@@ -44,6 +44,7 @@ def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None
 def ask_arbiter(state: MirrorState, now_ns: int) -> None:
     """If a claim is open, send it or read the register. `MirrorCore.tick` repeats that after `claim_retry_ns`."""
     if state.record.claim is None:
+        state.claim_at_ns = FAR_NS
         return
     state.claim_at_ns = now_ns + state.settings.claim_retry_ns
     if _wants_register(state):
@@ -188,6 +189,9 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
         _go_on(state, now_ns)
     elif state.phase is MirrorPhase.CLAIMING:
         _become_primary(state, now_ns, claim)
+    elif claim.forced and claim.expected == BLANK:
+        # The administrator has named this node's files as the first content, whatever they are.
+        state.begin_generation(now_ns, claim, Cause.FIRST, consistent=True)
     elif claim.forced:
         # The administrator has decided that this copy counts. That holds even if this node is no longer being promoted.
         state.begin_generation(now_ns, claim, Cause.FORCED)
@@ -246,9 +250,5 @@ def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, registe
 def _denied(state: MirrorState, register: Register) -> None:
     if state.record.claim is not None:
         state.persist(claim=None)
-    if state.phase is not MirrorPhase.CLAIMING:
-        return
-    state.phase = MirrorPhase.WAITING
-    if state.promotion is not None:
-        state.refuse(state.promotion, denied(state, register))
-        state.promotion = None
+    if state.phase is MirrorPhase.CLAIMING:
+        state.refuse_promotion(denied(state, register))

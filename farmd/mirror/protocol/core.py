@@ -85,8 +85,9 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.generation import knows
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
+from farmd.mirror.protocol.orders import Accept
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import listed, wrong_role
+from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
 
@@ -176,11 +177,7 @@ class MirrorCore:
         state = self._state
         state.settings = replace(state.settings, by_operator=by_operator)
         if state.phase is MirrorPhase.CLAIMING:
-            # As after a restart: the old arbiter may have granted the open claim. The promotion must be ordered anew.
-            state.phase = MirrorPhase.WAITING
-            if state.promotion is not None:
-                state.refuse(state.promotion, wrong_role("promote", "asking another arbiter", "Order it again."))
-                state.promotion = None
+            state.refuse_promotion(wrong_role("promote", "asking another arbiter", "Order it again."))
 
     def status(self) -> MirrorStatus:
         """The node's state now."""
@@ -293,6 +290,8 @@ class MirrorCore:
             f"the disk of this copy failed: {cause}. All of it will be compared",
             cause=cause,
         )
+        if state.promotion is not None and not state.accepts(Accept.INCONSISTENT):
+            state.refuse_promotion(half_synced(state, state.promotion))
         target.on_lost(state)
         if state.session is not None:
             state.out.append(Disconnect(state.session, cause))

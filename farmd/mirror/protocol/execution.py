@@ -51,16 +51,12 @@ def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
 
 
 def on_hello(state: MirrorState) -> None:
-    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node was restored.
-
-    The claim stays open, as after a restart: the arbiter may have granted it.
-    """
+    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node was restored."""
     order = state.promotion
     if order is None or state.phase is not MirrorPhase.CLAIMING:
         return
     if order.accept < Accept.STALE and state.record.consistent and state.is_restored:
-        state.phase, state.promotion = MirrorPhase.WAITING, None
-        state.refuse(order, refusals.restored(state))
+        state.refuse_promotion(refusals.restored(state))
 
 
 def _refusal(state: MirrorState, order: Promote) -> Refused | None:
@@ -69,6 +65,8 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
     if state.phase is MirrorPhase.CLAIMING:
         return refusals.wrong_role("promote", "being promoted already", "Wait for the arbiter's answer.")
+    if state.resign_order is not None:
+        return refusals.wrong_role("promote", "resigning", "Try again when it is no longer primary.")
     if state.is_primary:
         return None
     if theirs is not None and theirs.primary and not state.split_brain:

@@ -32,7 +32,12 @@ def denied(state: MirrorState, register: Register) -> Refused:
             Accept.STALE.word,
         )
     peer, theirs = state.peer_name, state.peer_hello
-    if theirs is not None and theirs.generation == BLANK:
+    if (newer := state.newer_peer) is not None and not newer.consistent:
+        step = (
+            f"The copy of {peer} is newer, but half-synced. To keep it, promote {peer} with --accept inconsistent; "
+            "to overwrite it, promote this node"
+        )
+    elif theirs is not None and theirs.generation == BLANK:
         step = f"{peer} has no copy any more. If that copy was given up, or is lost for good"
     elif theirs is not None:
         step = f"Promote {peer} instead; only if its copy is not to count"
@@ -86,10 +91,17 @@ def out_of_touch(state: MirrorState) -> Refused:
 def half_synced(state: MirrorState, order: Promote) -> Refused:
     """This copy is a mixture of old and new files."""
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
+    peer = state.peer_name
+    step = f"Start {peer} and let the resync end; only if it is lost for good"
+    if state.has_stale_peer:
+        step = (
+            f"This copy has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
+            "to keep them, promote this node"
+        )
     return Refused(
         "promote",
         f"this copy is half-synced: {state.why_half_synced}, so its files may be a mixture of old and new{kept}",
-        f"Start {state.peer_name} and let the resync end; only if it is lost for good",
+        step,
         (Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
     )
 

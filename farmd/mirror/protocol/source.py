@@ -13,6 +13,7 @@ from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.commands import Disconnect, MarkEverything, MirrorEventType, StartResync
 from farmd.mirror.protocol.generation import BLANK, Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan
+from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
@@ -45,7 +46,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and why_no_resync(state)):
         return
     record = state.record
-    if theirs.generation == BLANK and record.claim is None and record.history[-1].cause is not Cause.FIRST:
+    if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
         # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
         # would then deny this node's next claim to go on alone. Only this node has a copy, so this node may claim
         # whatever the register holds. The resync ends only when that is granted: see `finish_resync`.
@@ -75,6 +76,14 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     if theirs.consistent and theirs.is_restored(mine):
         text += ": it was restored to an earlier moment, so everything is compared"
     state.publish(MirrorEventType.RESYNC_STARTED, text, plan=str(plan))
+
+
+def _is_first_resync(record: MirrorRecord) -> bool:
+    """No resync has begun since the mirror's first promotion.
+
+    An interrupted resync leaves a base here. It also leaves the peer a half-synced copy, which a person may promote.
+    """
+    return record.history[-1].cause is Cause.FIRST and not record.bases
 
 
 def on_ready(state: MirrorState) -> None:
@@ -152,3 +161,4 @@ def compare_everything(state: MirrorState) -> None:
     state.compare_all_next, state.disk_failed = True, False  # by this order the administrator vouches for this copy
     if state.session is not None:
         state.out.append(Disconnect(state.session, "a full comparison was ordered"))
+    state.out.append(MarkEverything())  # A restart forgets `compare_all_next`, but not what the activity log says.

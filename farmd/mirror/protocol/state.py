@@ -78,7 +78,7 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.STARTING, MirrorPhase.WAITING): "activity log is read",
     (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "order to promote, or the peer has handed over",
     (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
-    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, new arbiter, or this node proves restored",
+    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, new arbiter, disk fails, or node proves restored",
     (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
     (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
     (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable",
@@ -207,10 +207,17 @@ class MirrorState:
 
     @property
     def newer_peer(self) -> Hello | None:
-        """The peer's last `Hello`, if it showed a consistent copy with a later generation of this node's data."""
+        """The peer's last `Hello`, if it showed a later generation of this node's data.
+
+        A half-synced copy counts, too: its disk may have failed after it acknowledged writes alone.
+        """
         theirs = self.peer_hello or self.earlier_hello
-        is_newer = theirs is not None and theirs.consistent and knows(theirs.history[:-1], self.record.generation)
-        return theirs if is_newer else None
+        return theirs if theirs is not None and knows(theirs.history[:-1], self.record.generation) else None
+
+    @property
+    def has_stale_peer(self) -> bool:
+        """The peer is connected, and this copy has a later generation of the peer's data."""
+        return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)
 
     @property
     def peer_name(self) -> str:
@@ -295,6 +302,12 @@ class MirrorState:
         if self.resign_order is order:
             self.resign_order = None
         self.out.append(OrderRefused(order, error))
+
+    def refuse_promotion(self, error: FarmError) -> None:
+        """End the promotion under way. An open claim stays open, as after a restart: it may have been granted."""
+        if self.promotion is not None:
+            self.refuse(self.promotion, error)
+        self.phase, self.promotion = MirrorPhase.WAITING, None
 
     def accepts(self, loss: Accept) -> bool:
         """Whether the promotion under way accepts this loss."""

@@ -6,10 +6,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.mirror.protocol.acks import AckGate
+from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.generation import History, Relation
 from farmd.mirror.protocol.handshake import compare
+from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import GIVE_UP, restored
+from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, restored
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -71,6 +73,8 @@ def _why(state: MirrorState) -> str:
             return f"{state.why_half_synced}; see the status of {peer}, which is primary"
         if state.session is None:
             return f"{state.why_half_synced}; {peer} is not connected: start it, unless it runs"
+        if state.has_stale_peer:
+            return f"{state.why_half_synced}. {half_synced(state, Promote()).next_step}"
         return f"{state.why_half_synced}; promote {peer}"
     if not state.record.consistent:
         return "this copy holds nothing of the mirror yet"
@@ -88,7 +92,9 @@ def _why(state: MirrorState) -> str:
 
 def _whom_to_promote(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
-    if state.newer_peer:
+    if (newer := state.newer_peer) is not None and not newer.consistent:
+        return f"this copy is stale. {denied(state, Register(newer.generation, newer.node)).next_step}"
+    if newer is not None:
         return f"this copy is stale: promote {peer}"
     if theirs is None:
         return f"{peer} has not answered yet"
