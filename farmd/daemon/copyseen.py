@@ -79,5 +79,7 @@ def _way_out(status: Mapping[str, Any]) -> str:
         return ""
     mixture = ", though the files here are a mixture of old and new"
     accept, loss = ("stale", "") if status.get("has_snapshot") else ("inconsistent", mixture)
-    last = f"Only if that server is lost for good, run {promote_order(status['name'], accept)}{loss}"
-    return f"Start the other server: this copy waits for it. {last}"
+    last = f"run {promote_order(status['name'], accept)}{loss}"
+    if status["peer"]["connected"]:
+        return f"See on the other server why it does not serve. Only if you give up its copy, {last}"
+    return f"Start the other server: this copy waits for it. Only if that server is lost for good, {last}"

@@ -78,7 +78,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"consistent": False}, ""),
         (
             {"half_synced": True},
-            "Only if that server is lost for good, run `farmctl module prim db --accept inconsistent`",
+            "Only if you give up its copy, run `farmctl module prim db --accept inconsistent`",
         ),
         ({"half_synced": True, "has_snapshot": True}, "run `farmctl module prim db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),

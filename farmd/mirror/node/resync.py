@@ -219,7 +219,7 @@ class Resync:
             cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
             for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
                 cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
-            raise FarmError("resync", cause, "Move or remove it on the primary; is something else writing there?")
+            raise FarmError("resync", cause, "Unmount, move or remove it; is something else writing there?")
         await self.attach_stream(primary, epoch)
 
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
