@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
@@ -73,6 +74,22 @@ def test_who_is_robbed_for_long_is_named() -> None:
     assert not warned(15, 3), "it is off"
     assert not warned(15, 15, 12), "it was off, and is back"
     assert not warned(17, 17), "it is over"
+
+
+def test_a_pulled_cable_is_no_theft() -> None:
+    """node1 is heard by the second network only. That makes node2 ask for broadcast frames, too."""
+    thefts = broadcast.Thefts()
+    for at_s in range(0, 301, 5):
+        thefts.note(at_s * S // 10, {NodeId(1), NodeId(2)})
+
+    def warnings(state: MemberState, since_s: int) -> int:
+        other = PeerStatus(NodeId(2), MemberState.UP, 0, 30 * S, None, NO_BALLOT, True, 0, 0, (), b"")
+        peers = [replace(other, node=NodeId(1), state=state, since_ns=since_s * S), other]
+        return len(thefts.warnings(30 * S, "node{}".format, peers))
+
+    assert warnings(MemberState.UNFIT, 0) == 0
+    assert warnings(MemberState.UP, 25) == 0, "the cable is back, and the broadcast frames go on for a while"
+    assert warnings(MemberState.UP, 0) == 2
 
 
 def test_the_engine_ignores_what_icmp_says_of_a_paths_mtu() -> None:

@@ -18,7 +18,7 @@ from farmd.base.errors import KernelError
 from farmd.base.internetsum import internet_checksum, packet_checksum
 from farmd.cluster.protocol.commands import PeerStatus
 from farmd.host.addresses import interface_of
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Address
 
 _EVERYBODY = b"\xff" * 6
@@ -45,14 +45,22 @@ class Thefts:
             self._seen_ns[node] = (now_ns if now_ns - last_ns > _BREAK_NS else began_ns, now_ns)
 
     def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[str, ...]:
-        """Warn of each member that is heard, but has needed broadcast frames for longer than a pause explains."""
+        """Warn of each member that is heard, but has needed broadcast frames for longer than a pause explains.
+
+        An unfit member explains them, too. Its heartbeats may come by a second network only, and then the members that
+        hear them ask for broadcast frames as well. So the time counts from the last change of any member's state.
+        """
+        peers = tuple(peers)
+        if any(peer.state is MemberState.UNFIT for peer in peers):
+            return ()
+        calm_ns = max((peer.since_ns for peer in peers), default=0)
         return tuple(
             f"frames for {name(peer.node)} go to another host, which sends from its MAC address, or says that it has "
             "its address. Find out which port of the switch that host is at. If instead a cable has just failed "
             "several times, this warning ends within ten seconds"
             for peer in peers
             for began_ns, last_ns in (self._seen_ns.get(peer.node, (now_ns, now_ns)),)
-            if now_ns - last_ns < _BREAK_NS < now_ns - max(began_ns, peer.since_ns) - _LONG_NS
+            if now_ns - last_ns < _BREAK_NS < now_ns - max(began_ns, calm_ns) - _LONG_NS
             and now_ns - (peer.last_heard_ns or 0) < _BREAK_NS
         )
 
