@@ -87,6 +87,7 @@ class HostKeeper(Part):
         """The host as it was when all was well; None: it has to be set up, as at the start and after a failure."""
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
+        self._bridges: Sequence[tuple[str, str]] = ()
         self._answers = AnswerWatch()
         self._is_needed = False
         """Nobody else could take its clients. It stays while the fault lasts, or nodes would come and go by turns."""
@@ -136,7 +137,8 @@ class HostKeeper(Part):
             *head, last = self._usual_mac
             another = bytes((*head, last ^ 2)).hex(":")
             found.append((_DEAF, _HEAR_AGAIN.format(another)))
-        return PartStatus(services, [ProblemData(severity="error", text=text, next_step=step) for text, step in found])
+        problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
+        return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
 
     def _nothing_on(self, rules: Sequence[Rule]) -> str:
         return f"nothing on {self._config.me.name} listens on {named(rules)}"
@@ -148,7 +150,8 @@ class HostKeeper(Part):
         mac = self._reach.look()
         # Peers' frames are missing if a host has taken the virtual MAC, but also while a switch reboots. Heartbeats
         # tell the two apart, so check them now: once the switch is back, they show nothing of the gap.
-        if (self._reach.is_quiet or self._reach.is_lost) and (self._isolation or not await self._others_live()):
+        is_cut_off = self._isolation or self._bridges
+        if (self._reach.is_quiet or self._reach.is_lost) and (is_cut_off or not await self._others_live()):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(_DEAF):
@@ -219,7 +222,7 @@ class HostKeeper(Part):
         config, me = self._config, self._config.me
         others = {address: one.name for one in config.members if one != me for address in one.addresses}
         found = watch.look(config.interfaces, config.host_vips, me.addresses, others)
-        self._isolation, self._remedy = found.isolation, found.remedy
+        self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
         # Where a balancer outside decides, a VIP may be on any interface.
         return found if self._config.filters else replace(found, astray=frozenset())
 
@@ -319,6 +322,12 @@ class HostKeeper(Part):
         self._rivals.close()
         if self._reach is not None:
             self._reach.close()
+
+
+def _in_bridge(name: str, bridge: str) -> ProblemData:
+    text = f"{name} is a port of the bridge {bridge}, so farmd cannot watch the network there"
+    step = f'Write "{bridge}" instead of "{name}" in `interfaces` below [node] in farm.toml here; run `farmctl reload`'
+    return ProblemData(severity="warning", text=text, next_step=step)
 
 
 def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:

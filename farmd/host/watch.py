@@ -8,12 +8,15 @@ MAC address, a script sets all of sysctl anew. A look is cheap enough for every 
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from farmd.base.phrases import listed
 from farmd.host.addresses import places
+from farmd.host.dumps import REQUEST, attributes, dump
 from farmd.host.linkioctl import carrier_of, mac_of
 from farmd.host.setup import is_quiet
 from farmd.model.rules import Address
@@ -21,6 +24,10 @@ from farmd.model.rules import Address
 _GROUPS = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
 _NEWS_BYTES = 1 << 16
+_GET_LINK, _LINK = 18, struct.Struct("=4xi8x")
+"""RTM_GETLINK, and `struct ifinfomsg` with only an interface's number."""
+_MASTER, _INFO, _MASTER_KIND = 10, 18, 4
+"""IFLA_MASTER, IFLA_LINKINFO, and in that IFLA_INFO_SLAVE_KIND."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +45,9 @@ class HostPicture:
     isolation: str = field(default="", compare=False)
     """Why other hosts cannot reach this server, as far as it can tell itself; empty if they can."""
     remedy: str = field(default="", compare=False)
+    bridges: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    """(name, its bridge) of every service interface that is a port of a bridge. The filter there still gets every
+    frame, but farmd's own sockets get none: the bridge takes them first."""
 
     @property
     def serves(self) -> bool:
@@ -68,7 +78,20 @@ def look(
         if name := next((others[address] for address in there if address in others), ""):
             isolation += f", but has an address of {name}"
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
-    return HostPicture(links, missing, astray, is_quiet(interfaces, vips), isolation, remedy)
+    homes = {name for address in own for name in there.get(address, ())}  # A port has none of our addresses.
+    ports = [(name, bridge) for name, index, _ in links if name not in homes and (bridge := _bridge_of(index))]
+    return HostPicture(links, missing, astray, is_quiet(interfaces, vips), isolation, remedy, tuple(ports))
+
+
+def _bridge_of(index: int) -> str:
+    """The bridge of which this interface is a port; "" if there is none, or if the interface is gone."""
+    with suppress(OSError):
+        for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(index), REQUEST):
+            link = {kind: (begin, until) for kind, begin, until in attributes(data, start + _LINK.size, end)}
+            info = {kind: data[begin:until] for kind, begin, until in attributes(data, *link.get(_INFO, (0, 0)))}
+            if info.get(_MASTER_KIND) == b"bridge\0":
+                return socket.if_indextoname(struct.unpack_from("=I", data, link[_MASTER][0])[0])
+    return ""
 
 
 def subscribe() -> socket.socket:

@@ -160,6 +160,23 @@ def test_an_interface_with_another_name_is_followed_where_farm_toml_names_none(m
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
+def test_an_interface_that_was_put_into_a_bridge_is_named_and_the_advice_helps(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    addresses = farm.lab.plan.host("node2").addresses
+    commands = ["link add br1 up type bridge", "address flush dev eth0", "link set eth0 master br1"]
+    commands += [f"address add {one} dev br1{' nodad' * (one.version == 6)}" for one in addresses]
+    netns.ip_batch(farm.lab.plan.host("node2").namespace, "\n".join(commands) + "\n")
+
+    def problems() -> list[str]:
+        return [one["text"] for one in farm.status("node2")["problems"]]
+
+    named = ["eth0 is a port of the bridge br1, so farmd cannot watch the network there"]
+    farm.wait("only the bridge is named", lambda: problems() == named, seconds=PATIENCE_S)
+    edit(file_of(farm, "node2"), '["eth0"]', '["br1"]')
+    reload(farm, ["node2"])
+    farm.wait("all is well", lambda: not problems() and everybody_is_served(farm), seconds=PATIENCE_S)
+
+
 def test_a_dead_service_is_the_first_problem(make_farm: MakeFarm) -> None:
     farm = make_farm()
     node = farm.lab.plan.host("node1")

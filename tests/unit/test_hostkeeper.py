@@ -142,7 +142,7 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     monkeypatch.setattr("farmd.host.reach.time.monotonic", lambda: now_s)
     keeper: Any = object.__new__(HostKeeper)
     keeper._config, keeper._engine, keeper._isolation = farms.config(), SilentEngine(farms.view()), ""
-    keeper._moves, keeper._tell = Offenders(1.0), MagicMock()
+    keeper._moves, keeper._tell, keeper._bridges = Offenders(1.0), MagicMock(), ()
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
     up = keeper._engine.said
     off = replace(up, peers=(up.peers[0], *(replace(peer, state=MemberState.FAILED) for peer in up.peers[1:])))
@@ -163,6 +163,9 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
         now_s += 1
         keeper._reach._silence.end(now_s)
         assert not is_deaf_after(1, up)
+
+    keeper._bridges = (("eth0", "br1"),)
+    assert not is_deaf_after(30, up), "the frames do come, but the bridge takes them"
 
 
 def test_a_deaf_node_names_every_way_out() -> None:
