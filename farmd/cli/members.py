@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _LEAVE_S = 60
 _EVERYWHERE_S = 60.0
+_ANSWER_S = 15.0
+"""A farmd that starts again answers within this time."""
 _STEPS = ("add", "use", "drop")
 
 ForceOption = Annotated[
@@ -104,6 +106,7 @@ def rekey(session: Session, force: ForceOption = False, alone: AloneOption = Fal
     """Give the cluster new keys. Clients are served meanwhile."""
     _, others = _members(session, "")
     _check_away(others, force)
+    _check_web(session, _present(others))
     _rekey(session, others, alone=alone)
     session.done("all servers use the new keys")
 
@@ -168,6 +171,23 @@ def _check_away(others: Sequence[MemberData], force: bool) -> None:
         names = listed(away)
         step = f"Bring {names} back first; with --force {names} will have to join again (`farmctl replace`)"
         raise Refused("new keys", f"{names} would not get the keys", step)
+
+
+def _check_web(session: Session, names: Sequence[str]) -> None:
+    """Refused if one of these members, whose heartbeats come, does not answer."""
+    from farmd.joining.caller import only_heard
+
+    mute = list(names)
+
+    def all_answer() -> bool:
+        for name in tuple(mute):
+            with suppress(DaemonUnreachable, PeerError, TimedOut):
+                changed(session, node=name).client().configuration()
+                mute.remove(name)
+        return not mute
+
+    if not wait_until(all_answer, _ANSWER_S):
+        raise only_heard("new keys", mute)
 
 
 def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:

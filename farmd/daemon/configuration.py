@@ -27,14 +27,13 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import check_members, check_newcomers, check_roll
+from farmd.daemon.inforce import HeardNodes, check_members, check_newcomers, check_roll, check_web
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
 from farmd.model.nodes import NodeId
-from farmd.model.view import Voters
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -95,6 +94,7 @@ class ConfigurationKeeper:
         self._reload = reload
         self.ask = ask
         self._examine = examine
+        self.heard: HeardNodes | None = None
         self._lock = ChangeLock()
         self.exclusion = ""
         """Why another server does not accept this server as a member; "" if no server has refused it."""
@@ -169,7 +169,7 @@ class ConfigurationKeeper:
                 check_members(before, after)
                 await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
             try:
-                agreed = await self._get_majority(asked, before.voters, after.me.id, old, new, alone)
+                agreed = await self._get_majority(asked, before, after.me.id, old, new, alone)
                 if not (alone or is_join):
                     check_newcomers(before, after, agreed)
                 check_content(after, agreed, content)
@@ -310,15 +310,17 @@ class ConfigurationKeeper:
     # -- how it is done -------------------------------------------------------------------------------------------
 
     async def _get_majority(
-        self, asked: Sequence[Member], voters: Voters, me: NodeId, old: Revision, new: Revision, alone: bool
+        self, asked: Sequence[Member], before: FarmConfig, me: NodeId, old: Revision, new: Revision, alone: bool
     ) -> set[NodeId]:
         agreed = await self._get_locks(asked, me, old, new)
         for _ in range(0 if alone else _TRIES):
-            if has_majority(voters, agreed):
+            if has_majority(before.voters, agreed):
                 break
             await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
             agreed |= await self._get_locks([one for one in asked if one.id not in agreed], me, old, new)
-        check_majority(voters, agreed, alone)
+        if not alone:
+            await check_web(before, agreed, self.heard)
+        check_majority(before.voters, agreed, alone)
         return agreed
 
     async def _get_locks(self, members: Sequence[Member], me: NodeId, old: Revision, new: Revision) -> set[NodeId]:

@@ -161,6 +161,12 @@ class LocalFarm:
             return {peer.id: peer.connections or 0 for peer in peers if peer.state not in SILENT}
         return {member.id: 0 for member in self._config.members}
 
+    async def heard(self) -> list[NodeId]:
+        """The members that are not silent; nobody if the engine does not answer."""
+        with suppress(FarmError):
+            return [peer.id for peer in (await self._engine.report()).peers if peer.state not in SILENT]
+        return []
+
     async def view(self) -> View | None:
         """The view, if the engine answers and the view is one under this daemon's configuration."""
         with suppress(FarmError):

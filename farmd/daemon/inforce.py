@@ -9,7 +9,7 @@ at any time. The voters' roll lies beside them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -28,6 +28,7 @@ from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.daemon.misfits import address_faults, raise_if_new
 from farmd.host import addresses, interfaces
+from farmd.joining.caller import only_heard
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
@@ -173,3 +174,16 @@ async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> Config
             await listener
     except (FarmError, KeyError):
         return None  # The engine hangs or does not understand us; the supervisor replaces it.
+
+
+HeardNodes = Callable[[], Awaitable[Collection[NodeId]]]
+"""Returns the members whose heartbeats come."""
+
+
+async def check_web(config: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes | None) -> None:
+    """Refused if a majority lacks only servers that run, but did not answer. `--alone` would be bad advice then."""
+    if heard is None or has_majority(config.voters, agreed):
+        return
+    mute = set(await heard()) - set(agreed)
+    if has_majority(config.voters, {*agreed, *mute}):
+        raise only_heard("the configuration", [one.name for one in config.members if one.id in mute])

@@ -163,6 +163,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config)
         keeper.reloaded = reloaded(configs, keeper.archive)
+        keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
 

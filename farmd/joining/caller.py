@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import http.client
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from email.utils import formatdate, parsedate_to_datetime
 from typing import Any
 
 from farmd.base import tls
 from farmd.base.errors import PeerError, Refused, TimedOut, reason
+from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.joining.token import JoinToken, fingerprint
@@ -109,3 +110,10 @@ def unreachable(address: str, error: OSError | http.client.HTTPException) -> Pee
     opening = f"`nft insert rule inet filter input tcp dport {PORT} accept`"
     step = f"Check the address, see `systemctl status farm-web` there, and let the port through: {opening}"
     return PeerError(f"server {address}", f"TCP port {PORT} does not answer ({reason(error)})", step)
+
+
+def only_heard(subject: str, names: Sequence[str]) -> Refused:
+    """For members whose heartbeats come, but that take no orders."""
+    cause = f"heartbeats come from {listed(names)}, but no answer comes from farm-web there (TCP port {PORT})"
+    step = f"See `systemctl status farm-web farmd` there, and let TCP port {PORT} through between the servers"
+    return Refused(subject, cause, step)

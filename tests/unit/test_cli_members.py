@@ -13,7 +13,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.base.errors import Refused, TimedOut
+from farmd.base.errors import PeerError, Refused, TimedOut
 from farmd.cli import backup, cluster, configuration, members
 from farmd.cli.session import Session
 from farmd.config import farmfile
@@ -288,3 +288,13 @@ def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pyte
     with pytest.raises(Refused) as refusal:
         members._let_go(Session.from_environment(), member(2), leaves=True)
     assert refusal.value.next_step == "Start one"
+
+
+def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, mute = Cluster(), MagicMock()
+    cluster.members = [member(1), member(2), member(3)]
+    mute.configuration.side_effect = PeerError("server node3", "it is silent", "Wait")
+    monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
+    monkeypatch.setattr(members, "_ANSWER_S", 0)
+    with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
+        members.rekey(Session.from_environment())

@@ -15,6 +15,7 @@ from itertools import chain, pairwise, repeat
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -797,6 +798,19 @@ def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, m
     said = [asyncio.run(api._current(request)) for api in apis]
     assert said[0]["former"] == ["node3"]
     assert [one["why_behind"] for one in said] == ["", "it cannot be written: No space left on device", ""]
+
+
+def test_servers_that_are_heard_but_do_not_answer_are_not_called_away(cluster: Cluster) -> None:
+    cluster.away = {"node1", "node2"}
+    files = cluster.with_vip("node0", "192.0.2.102")
+    cluster.keepers["node0"].heard = AsyncMock(return_value=[0, 2])
+    with pytest.raises(Refused, match=r"heartbeats come from node2, .* farm-web there \(TCP port 4807\)") as refusal:
+        asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    assert "--alone" not in str(refusal.value)
+
+    cluster.keepers["node0"].heard = AsyncMock(return_value=[0])
+    with pytest.raises(Refused, match="only 1 of 3 voters"):
+        asyncio.run(cluster.change("node0", files, "ops", "a test"))
 
 
 def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_names_a_way_out(
