@@ -132,7 +132,7 @@ def _was_there(seen: Seen, module: str, node: str) -> bool:
 
 
 def _of_share(member: MemberData, group: str) -> Slab:
-    left = say("state.left", n=count("connection", member["connections"] or 0))
+    left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
         return Slab("busy", say("state.drains"), left)
     if member["state"] == MemberState.DRAINED:

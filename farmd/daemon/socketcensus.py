@@ -85,9 +85,10 @@ class SocketCensus(Part):
             places = (*config.vips, *config.me.addresses)
             return count_behind_balancer(sockets.connections(places), config.rules, report.planes)
         found = sockets.connections(config.vips)
-        heard: list[tuple[int, int]] = []
         if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
             self._nat.look(report.view.ballot, report.at_ns)
             heard = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
+        else:
+            heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS
         return take_census(found, config.rules, report.planes, self._hash_key, bucket_of, heard, heard_all=heard_all)

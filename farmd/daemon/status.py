@@ -120,6 +120,8 @@ def _member(
     heard_ns = None if peer is None else peer.last_heard_ns
     since_ns = None if peer is None else peer.since_ns
     heard = None if peer is None or peer.state in SILENT else peer
+    if heard is not None and heard.state is MemberState.DRAINING and not heard.connections:
+        heard = None  # This zero is from before the drain. A node that has counted zero since is `drained`.
     return MemberData(
         name=member.name,
         address=str(member.addresses[0]),

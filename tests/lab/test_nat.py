@@ -77,6 +77,15 @@ def drain(farm: Farm, node: str) -> None:
     farm.wait(f"{node} is drained", lambda: farm.buckets("node2")[node] == 0)
 
 
+def test_connections_are_counted_while_no_client_moves(farm: Farm) -> None:
+    with connect(farm, clients_of(farm, "node1")[0]) as connection:
+        assert answers(connection)
+        farm.wait(
+            "it is counted", lambda: farm.connections("node2") == {"node1": 1, "node2": 0, "node3": 0}, seconds=30
+        )
+    farm.wait("it has ended", lambda: farm.connections("node2")["node1"] == 0, seconds=30)
+
+
 def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:
     with connect(farm, clients_of(farm, "node1")[0]) as connection:
         assert answers(connection)

@@ -72,6 +72,14 @@ def test_status_shows_shares_that_add_up() -> None:
     assert status["problems"] == []
 
 
+def test_a_drain_shows_no_zero_that_was_counted_before_it() -> None:
+    report = farms.report(farms.view())
+    states = ((MemberState.DRAINING, 0), (MemberState.DRAINING, 7), (MemberState.DRAINED, 0))
+    peers = (replace(one, state=state, connections=n) for one, (state, n) in zip(report.peers, states, strict=True))
+    status = farm_status(farms.config(), replace(report, peers=tuple(peers)), NOW_NS, LocalFacts(()))
+    assert [member["connections"] for member in status["members"]] == [None, 7, 0]
+
+
 def test_nobody_serves_the_connections_of_a_silent_node() -> None:
     report = farms.report(farms.view())
     gone = replace(report.peers[2], state=MemberState.FAILED)

@@ -25,6 +25,8 @@ _REST = 10
 """The pause after a look is so many times as long as the look: busy hosts track many thousands of connections."""
 _LONGEST_S = 10.0
 """The longest pause. What was noted more than 30 s ago counts as over, and a look itself may take some seconds."""
+_COUNT_REST = 100
+"""As `_REST`, while no bucket is in transition. Then only the number in `status` depends on the look."""
 
 
 class NatWatch:
@@ -39,24 +41,31 @@ class NatWatch:
         """Each VIP and port on which NAT has ever passed a connection on, in the form that the filter is told."""
         self._ballot: Ballot | None = None
         self._next_s = 0.0
+        self._counted: list[tuple[int, int]] = []
+        self._next_count_s = 0.0
 
     @property
     def finds(self) -> bool:
         """Whether the last look found anything: then the filter must be told of new connections soon."""
         return bool(self._known)
 
+    def count(self) -> list[tuple[int, int]]:
+        """Group and bucket of each connection, while no bucket is in transition. Raises KernelError."""
+        began = monotonic()
+        if began >= self._next_count_s:
+            self._counted = list(self._find().values())
+            self._next_count_s = began + _COUNT_REST * (monotonic() - began)
+        return self._counted
+
     def look(self, ballot: Ballot | None, now_ns: int) -> None:
         """Buckets are in transition, under the view of this ballot. Raises KernelError or OSError."""
         began = monotonic()
         if ballot == self._ballot and began < self._next_s:
             return
-        found: dict[Ends, tuple[int, int]] = {}
-        for one in passed_on(self._config.vips):
-            rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
-            if rule is not None:
-                ends = Ends(one.client, one.client_port, self._config.vips.index(one.vip) + 1, one.vip_port)
-                found[ends] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
-                self._ports[ends._replace(client=ANYBODY, client_port=0)] = rule.group, 0
+        self._next_count_s = 0.0
+        found = self._find()
+        for ends, (group, _) in found.items():
+            self._ports[ends._replace(client=ANYBODY, client_port=0)] = group, 0
         found |= self._ports
         ended = {ends: place for ends, place in self._known.items() if ends not in found}
         if found or ended:
@@ -65,6 +74,15 @@ class NatWatch:
         self._known, self._ballot = found, ballot
         took = monotonic() - began
         self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
+
+    def _find(self) -> dict[Ends, tuple[int, int]]:
+        found: dict[Ends, tuple[int, int]] = {}
+        for one in passed_on(self._config.vips):
+            rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
+            if rule is not None:
+                ends = Ends(one.client, one.client_port, self._config.vips.index(one.vip) + 1, one.vip_port)
+                found[ends] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
+        return found
 
 
 def watch_for_ever(config: FarmConfig) -> None:
