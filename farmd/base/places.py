@@ -8,3 +8,4 @@ from pathlib import Path
 DEFAULT_SOCKET = Path("/run/farmd/api.sock")
 DEFAULT_CONFIG = Path("/etc/farmd/farm.toml")
 DEFAULT_STATE_DIR = Path("/var/lib/farmd")
+LABS_DIR = Path("/run/farmd-lab")

@@ -55,7 +55,9 @@ def up(
     clients: Annotated[int, typer.Option("--clients", help="How many client hosts")] = 2,
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
-    console: Annotated[bool, typer.Option("--console", help="Run farm-web on every node")] = False,
+    console: Annotated[
+        bool, typer.Option("--console", help="Run farm-web on every node: for the console, and orders between nodes")
+    ] = False,
     profile: ProfileOption = Profile.EXCLUSIVE,
     timing: Annotated[
         str, typer.Option("--timing", metavar="default|fast", help="How fast nodes notice a failure")
@@ -67,7 +69,8 @@ def up(
 ) -> None:
     """Build the lab, or complete it. Safe to repeat.
 
-    Nodes with farmd and nginx, clients, a switch between them.
+    Nodes with farmd and nginx, clients, a switch between them. Commands that reach other nodes need --console: `apply`,
+    `rollback`, `rekey`, `remove`, and all with `--node`.
     """
     from farmd.config.farmconfig import TIMINGS
     from farmd.lab.lab import Lab
@@ -97,6 +100,8 @@ def up(
         step = f"Work on a server: farmctl lab exec --name {name} node1 bash"
     else:
         step = f"Ask a node: farmctl --socket {plan.home(plan.members[0]) / 'api.sock'} status --wait"
+        if not console:
+            note("farm-web does not run: for `apply`, `rekey` or `--node`, build the lab with --console")
     _done(session, name, "up", f"lab {name} is up. {step}")
 
 
@@ -193,7 +198,7 @@ def thaw(session: Session, node: HostArgument, name: NameOption = "lab") -> None
 
 @verb()
 def start(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
-    """Start a node's farmd (and nginx) again."""
+    """Start a node's farmd (and nginx) again, also after `farmctl leave`."""
     _lab(name).start(node)
     _done(session, name, "start", f"farmd on {node} is started")
 

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.places import LABS_DIR
 from farmd.config.farmconfig import AttachMode, Delivery, Profile
 from farmd.model.rules import Affinity
 
@@ -29,7 +30,7 @@ SERVICE_PORTS = {PORT_BY_ADDRESS: Affinity.CLIENT_IP, PORT_BY_CONNECTION: Affini
 
 FIRST_CLIENT_PORT = 10000
 """Clients' own connections use ports from here on; probes use lower ones, so the two never meet."""
-RUN_DIR = Path("/run/farmd-lab")
+RUN_DIR = LABS_DIR
 PIN_DIR = Path("/sys/fs/bpf/farmd-lab")
 
 MAX_LAB_NODES = 32

@@ -132,6 +132,12 @@ def test_a_missing_daemon_is_6(tmp_path: Path) -> None:
     )
 
 
+def test_a_missing_daemon_of_a_lab_is_told_how_to_start() -> None:
+    result = farmctl("--socket", "/run/farmd-lab/nolab/node2/api.sock", "ready", "node2")
+    assert result.returncode == 6
+    assert "run `farmctl lab start --name nolab node2`" in result.stderr
+
+
 def test_a_daemon_that_hangs_is_7(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as deaf:
         deaf.bind(str(tmp_path / "api.sock"))
