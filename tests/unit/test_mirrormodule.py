@@ -92,7 +92,7 @@ def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], way_o
     assert way_out in obstacle.way_out
     assert way_out or not obstacle.way_out
     # Who reads the beginning only must not lose data by it.
-    assert obstacle.way_out.startswith("Start the other server") is ("half_synced" in changes)
+    assert obstacle.way_out.startswith("See on the other server") is ("half_synced" in changes)
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
