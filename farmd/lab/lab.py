@@ -17,14 +17,14 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound, Refused
-from farmd.base.places import DEFAULT_SOCKET
+from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
 from farmd.config.farmconfig import AttachMode, Delivery, Profile
 from farmd.host import ethtool
 from farmd.lab import netns, render
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
-from farmd.lab.plan import PIN_DIR, RUN_DIR, Host, HostKind, LabPlan
+from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan
 from farmd.lab.servers import Server, forget, kill_server, wait_free
 from farmd.model.nodes import Power
 
@@ -74,7 +74,7 @@ class Lab:
         self.plan = plan
 
     @classmethod
-    def open(cls, name: str, *, run_dir: Path = RUN_DIR, pin_dir: Path = PIN_DIR) -> Lab:
+    def open(cls, name: str, *, run_dir: Path = LABS_DIR, pin_dir: Path = PIN_DIR) -> Lab:
         """The lab called `name` that somebody built on this machine. NotFound if there is none."""
         plan = _read_plan(LabPlan(name, run_dir=run_dir, pin_dir=pin_dir))
         if plan is None:

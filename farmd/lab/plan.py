@@ -30,7 +30,6 @@ SERVICE_PORTS = {PORT_BY_ADDRESS: Affinity.CLIENT_IP, PORT_BY_CONNECTION: Affini
 
 FIRST_CLIENT_PORT = 10000
 """Clients' own connections use ports from here on; probes use lower ones, so the two never meet."""
-RUN_DIR = LABS_DIR
 PIN_DIR = Path("/sys/fs/bpf/farmd-lab")
 
 MAX_LAB_NODES = 32
@@ -112,7 +111,7 @@ class LabPlan:
     servers: bool = False
     packages: tuple[str, ...] = ()
     console: bool = False
-    run_dir: Path = field(default=RUN_DIR)
+    run_dir: Path = field(default=LABS_DIR)
     pin_dir: Path = field(default=PIN_DIR)
 
     def __post_init__(self) -> None:
