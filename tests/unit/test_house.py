@@ -74,7 +74,6 @@ MAY_IMPORT: dict[str, set[str]] = {
 """Which rooms a room may import besides itself. `client` is the module that speaks the daemon's API."""
 
 UNCALLED = {
-    "export": "for administrators, by the metrics' README",
     "check_invariants": "the simulators look into the shipped core with it",
 }
 """Public functions without a caller in the product, and why they are there."""

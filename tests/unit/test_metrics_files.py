@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import NotPermitted
-from farmd.metrics import monitoring
 from farmd.metrics.catalogue import CATALOGUE, MetricType
 
 ROOT = Path(__file__).parents[2]
@@ -143,17 +141,3 @@ def test_an_alert_is_complete_and_has_its_case(alert: str) -> None:
 
 def test_alert_names_are_unique() -> None:
     assert len(alerts()) == len(set(alerts())) > 20
-
-
-def test_export_writes_the_files(tmp_path: Path) -> None:
-    written = monitoring.export(tmp_path / "new" / "folder")
-    assert [path.name for path in written] == list(monitoring.FILES)
-    for path in written:
-        assert path.read_bytes() == (FILES / path.name).read_bytes()
-    assert {path.name for path in FILES.iterdir()} == set(monitoring.FILES)
-
-
-def test_export_to_where_nobody_can_write(tmp_path: Path) -> None:
-    (tmp_path / "file").touch()
-    with pytest.raises(NotPermitted, match=str(tmp_path / "file")):
-        monitoring.export(tmp_path / "file")

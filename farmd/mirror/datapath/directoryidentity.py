@@ -92,7 +92,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
     except FileNotFoundError:
         return []  # the administrator has removed the file, as the error below advises
     except (OSError, ValueError, TypeError) as error:
-        step = "Find out what happened to that disk; remove the file if the directory is the one that it always was"
+        step = "Find out what happened to that disk; remove the file if this is still the same directory"
         raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error
 
 

@@ -20,7 +20,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
         return Refused(
             "promote",
             "the arbiter knows nothing of this mirror yet, as after a change of the store",
-            "Promote the server that was primary last. If that is this one, or the other is lost for good",
+            "Promote the server that was primary last. If that is this server, or its peer is lost for good",
             Accept.STALE.word,
         )
     if mine.epoch > registered.epoch:
@@ -165,7 +165,7 @@ def not_handed_over(state: MirrorState) -> Refused:
     return Refused(
         "swap",
         f"{state.peer_name} was lost before it could take over; nobody is primary now",
-        "Promote this node again, or the other one when it is back.",
+        "Promote this node again, or its peer when that is back.",
     )
 
 
