@@ -103,7 +103,8 @@ void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on, whose copy must be equal. `stream_id` is new for each connection.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
-// mirror_refuse() makes them fail, and all later changes of replicated files.
+// mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
+// mirror_attach() and mirror_go_alone() fail with ESHUTDOWN.
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
 // Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until
@@ -112,7 +113,8 @@ void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
 // Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
 // Before the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path
-// must drop the peer at the next change of such a file.
+// must drop the peer at the next change of such a file. mirror_look_up waits for the changes under way, so the thread
+// that confirms events must not call it.
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
 // Waits until the peer has acknowledged everything.

@@ -275,8 +275,11 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 	job.frame = frame;
 	job.on = job.other = NULL;
 	error = prepare(&job, payload);
-	// ESTALE: the inode has lost its last name, and `open_limit` did not allow to keep it open. It is gone for
-	// good, so there is nothing to change or sync. (An unknown fid gives EBADR.)
+	// The kernel also calls a handle stale if the disk cannot read its inode.
+	if (error == -ESTALE && frame->flags & WIRE_HAS_NAME)
+		return -EIO;
+	// Any other ESTALE: the inode has lost its last name, and `open_limit` did not allow to keep it open. It is
+	// gone for good, so there is nothing to change or sync. (An unknown fid gives EBADR.)
 	if (error == -ESTALE && frame->op == WIRE_SYNC)
 		return send_ack(receiver, ACK_DURABLE, frame->seq, frame->op, 0);
 	if (error == -ESTALE && frame->op >= WIRE_WRITE)

@@ -70,6 +70,8 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	pthread_cond_init(&fs->stream_wake, NULL);
 	steady_cond_init(&fs->idle_wake);
 	pthread_cond_init(&fs->thaw_wake, NULL);
+	pthread_mutex_init(&fs->writings_lock, NULL);
+	pthread_cond_init(&fs->writings_wake, NULL);
 	// Writers first, or a checkpoint could wait for ever while changes go on. No thread takes it twice for reading.
 	pthread_rwlockattr_init(&writers_first);
 	pthread_rwlockattr_setkind_np(&writers_first, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
@@ -93,8 +95,10 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 	if (!code) {
 		code = inodes_start(fs);
 		if (code)
-			snprintf(error, (size_t)error_size,
-				 "the directory's file system does not support file handles: %s", strerror(-code));
+			snprintf(error, (size_t)error_size, "%s: %s",
+				 code == -EOPNOTSUPP ? "the directory's file system does not support file handles"
+						     : "the directory cannot be opened",
+				 strerror(-code));
 	}
 	if (!code)
 		code = device_mount(fs, error, error_size);
@@ -138,6 +142,8 @@ static int change_state(struct mirror *fs, int state, int error)
 		HOLD_LOCK(&fs->stream_lock);
 		if (fs->state == MIRROR_PAIRED)
 			return -EISCONN;
+		if (fs->state == MIRROR_REFUSING)
+			return state == MIRROR_REFUSING ? 0 : -ESHUTDOWN;
 		fs->state = state;
 		fs->report_round++;
 		list = peer_take_pending(fs);
@@ -178,6 +184,7 @@ static int check_stream_id(struct mirror *fs, uint64_t stream_id)
 }
 
 // Returns the suspended operations. The caller may answer them, because the resync has sent their changes to the peer.
+// It may answer fsyncs, too: the peer syncs its disk before its copy counts as in sync.
 static struct pending *begin_stream(struct mirror *fs, struct transport transport, uint64_t stream_id, uint64_t epoch,
 				    int *code)
 {
@@ -186,11 +193,16 @@ static struct pending *begin_stream(struct mirror *fs, struct transport transpor
 	// Between two changes, so that no change has frames in two streams.
 	HOLD_WRITE_LOCK(&fs->changes_lock);
 	HOLD_LOCK(&fs->stream_lock);
+	fs->transport = transport; // also after a failure: end_threads() closes it
+	if (fs->state == MIRROR_REFUSING) {
+		*code = -ESHUTDOWN;
+		return NULL;
+	}
 	forget_times(fs);
-	fs->transport = transport;
 	fs->stream_id = stream_id;
 	fs->epoch = epoch;
 	fs->seq = 0;
+	fs->slow = fs->full = false;
 	fs->report_round++;
 	fs->pinged_ns = steady_ns();
 	list = peer_take_pending(fs);

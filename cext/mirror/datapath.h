@@ -2,11 +2,11 @@
 // The primary's data path: a FUSE file system over the backing directory, and the stream of its changes to the peer.
 //
 // Order: the kernel holds an operation's inode locks until the data path replies, and the data path replies only after
-// the operation's frames are in the stream. So the stream has the order of the local changes wherever that matters. Two
-// things are not under these locks and have locks of their own. copy_file_range reads a file to which others may be
-// writing: see inode_stripe(). Frames need the names of other inodes, so `stream_lock` guards inode->parent and
-// inode->name. These two fields show the names that the peer has after the last frame; the disk may already have newer
-// names.
+// the operation's frames are in the stream. So the stream has the order of the local changes wherever that matters.
+// Three things are not under these locks and have locks of their own. copy_file_range reads a file to which others may
+// be writing: see inode_stripe(). Asynchronous O_DIRECT writes may overlap: see begin_writing(). Frames need the names
+// of other inodes, so `stream_lock` guards inode->parent and inode->name. These two fields show the names that the peer
+// has after the last frame; the disk may already have newer names.
 //
 // If an atomic field orders other accesses, its comment names them. Any other atomic is only a number, and orders
 // nothing.
@@ -105,6 +105,12 @@ struct chunk { // bytes of frames that are not sent yet
 	char data[];
 };
 
+struct writing { // a write that a worker is sending and making
+	struct writing *next;
+	const struct inode *inode;
+	uint64_t offset, end;
+};
+
 struct event_ring {
 	pthread_mutex_t lock;
 	int fd;
@@ -137,6 +143,9 @@ struct mirror {
 	atomic_int open_paths; // inodes that keep a descriptor; compared with a soft limit, orders nothing
 	int open_limit;
 	pthread_rwlock_t stripes[STRIPES];
+	pthread_mutex_t writings_lock; // guards `writings`
+	pthread_cond_t writings_wake;
+	struct writing *writings;
 	// Each change holds this for reading, from its event until its frame is sent. So no change is under way while a
 	// thread holds it for writing.
 	pthread_rwlock_t changes_lock;
@@ -296,6 +305,7 @@ int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offs
 // after the change.
 int dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
 int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
+// Also fails if it cannot look at one of the two files: it would not know what to report.
 int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c

@@ -195,29 +195,33 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// Reports the file that a rename moves or replaces. True: it is a directory.
-static bool report_renamed_file(struct mirror *fs, struct inode *dir, const char *name)
+// Reports the file that a rename moves or replaces. Sets `*deep` if it is a directory. 0 or -errno.
+static int report_renamed_file(struct mirror *fs, struct inode *dir, const char *name, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
 	struct inode *inode;
 	struct stat st;
-	bool deep;
+	int error = fd < 0 ? fd : inode_from_path(fs, dir, name, fd, &st, &inode);
 
 	inode_put(dir, at);
-	if (fd < 0 || inode_from_path(fs, dir, name, fd, &st, &inode))
-		return false;
-	deep = S_ISDIR(st.st_mode);
+	if (error)
+		return error == -ENOENT ? 0 : error;
+	*deep |= S_ISDIR(st.st_mode);
 	if (S_ISREG(st.st_mode))
 		dirty_report(fs, MIRROR_EVENT_WHOLE, inode, 0, 0);
 	inode_forget(fs, inode, 1);
-	return deep;
+	return 0;
 }
 
 int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name)
 {
-	bool deep = report_renamed_file(fs, from, name);
+	bool deep = false;
+	int error = report_renamed_file(fs, from, name, &deep);
 
-	deep |= report_renamed_file(fs, to, new_name);
+	if (!error)
+		error = report_renamed_file(fs, to, new_name, &deep);
+	if (error)
+		return error;
 	dirty_name(fs, from, name, deep);
 	return dirty_name(fs, to, new_name, deep);
 }

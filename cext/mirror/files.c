@@ -154,10 +154,40 @@ static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const s
 	return done;
 }
 
+static bool overlaps(const struct writing *one, const struct writing *list)
+{
+	while (list && (list->inode != one->inode || list->end <= one->offset || one->end <= list->offset))
+		list = list->next;
+	return list;
+}
+
+// Waits until no other worker writes any of these bytes. The kernel does not keep asynchronous O_DIRECT writes apart.
+// Without this: 1. Two writes are sent as A, B. 2. They are made here as B, A, and the copies differ.
+static void begin_writing(struct mirror *fs, struct writing *writing)
+{
+	HOLD_LOCK(&fs->writings_lock);
+	while (overlaps(writing, fs->writings))
+		pthread_cond_wait(&fs->writings_wake, &fs->writings_lock);
+	writing->next = fs->writings;
+	fs->writings = writing;
+}
+
+static void end_writing(struct mirror *fs, const struct writing *writing)
+{
+	struct writing **at = &fs->writings;
+
+	HOLD_LOCK(&fs->writings_lock);
+	while (*at != writing)
+		at = &(*at)->next;
+	*at = writing->next;
+	pthread_cond_broadcast(&fs->writings_wake);
+}
+
 static int write_data(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_write_in *in = (const void *)worker->body;
+	struct writing writing = {.inode = inode, .offset = in->offset, .end = in->offset + in->size};
 	int fd = *(int *)context, error;
 	size_t done;
 
@@ -165,7 +195,9 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 		drop_privileges(worker, inode);
 	{
 		HOLD_READ_LOCK(inode_stripe(fs, inode));
+		begin_writing(fs, &writing);
 		done = write_both(fs, inode, fd, in, op, &error);
+		end_writing(fs, &writing);
 	}
 	inode_put(inode, fd);
 	times_note(fs, inode);
@@ -212,7 +244,7 @@ static void sync_inode(struct worker *worker, struct inode *inode, int fd)
 
 	if (!op) {
 		inode_put(inode, fd);
-		reply(worker, fd < 0 ? fd : -ENOMEM, NULL, 0);
+		reply(worker, fd < 0 ? event_after_io(fs, fd) : -ENOMEM, NULL, 0);
 		return;
 	}
 	op->sync = true;

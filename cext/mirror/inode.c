@@ -196,12 +196,15 @@ int inode_thread_start(void)
 	return 0;
 }
 
-bool handle_has_names(const struct parts *parts, const struct mirror_handle *handle)
+int handle_has_names(const struct parts *parts, const struct mirror_handle *handle, int kept)
 {
-	AUTO_CLOSE int fd = handle_open(parts, handle, O_PATH);
+	AUTO_CLOSE int opened = kept < 0 ? handle_open(parts, handle, O_PATH) : -1;
 	struct stat st;
+	int fd = kept < 0 ? opened : kept, error = fd < 0 ? fd : inode_stat(fd, &st);
 
-	return fd >= 0 && !inode_stat(fd, &st) && st.st_nlink;
+	if (error)
+		return error == -ESTALE ? 0 : error;
+	return st.st_nlink > 0;
 }
 
 int inode_open_limit(int wanted)

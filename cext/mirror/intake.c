@@ -118,8 +118,8 @@ static int apply_all(struct receiver *receiver, struct intake *intake)
 			return error;
 		intake->start += sizeof(frame) + frame.size;
 	}
-	if (intake->ack_wanted || intake->unacked >= ACK_EVERY)
-		return acknowledge(receiver, intake);
+	if ((intake->ack_wanted || intake->unacked >= ACK_EVERY) && acknowledge(receiver, intake))
+		return receiver_fail(receiver, ECONNRESET, "the connection to the primary broke");
 	return 0;
 }
 

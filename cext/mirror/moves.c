@@ -204,11 +204,12 @@ static int make_move(struct worker *worker, struct inode *from, struct op *op, v
 {
 	struct mirror *fs = worker->fs;
 	const struct move *move = context;
-	int error;
+	int error = dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0);
 
-	if (dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0) ||
-	    dirty_move(fs, from, move->name, move->to, move->new_name))
-		return -EIO;
+	if (!error)
+		error = dirty_move(fs, from, move->name, move->to, move->new_name);
+	if (error)
+		return error;
 	if (crosses_exclusion(fs, move))
 		return -EXDEV;
 	keep_open(fs, move->to, move->new_name);

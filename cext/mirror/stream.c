@@ -268,11 +268,18 @@ static int payload_of(struct change *change, struct iovec parts[3])
 
 // Whether the peer can be told about this inode. If the inode lost its last name before the peer learned its fid, the
 // peer neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data
-// path does not know (unknown_names.c), this drops the peer, and a resync must send the change.
-static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode)
+// path does not know (unknown_names.c), or may have such names, this drops the peer, and a resync must send the change.
+// If this node's disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over.
+static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode, struct op *op)
 {
+	int has_names = 0;
+
 	stream_bind(fs, inode);
-	if (fs->state == MIRROR_PAIRED && !is_known(fs, inode) && handle_has_names(&fs->parts, &inode->handle))
+	if (fs->state == MIRROR_PAIRED && !is_known(fs, inode))
+		has_names = event_after_io(fs, handle_has_names(&fs->parts, &inode->handle, inode->kept_fd));
+	if (has_names == -EIO && op)
+		op->error = -EIO;
+	if (has_names && has_names != -EIO)
 		drop_peer(fs, EBADSLT,
 			  "a program changed a hard-linked file whose path the mirror does not know, so the peer needs "
 			  "a resync");
@@ -284,15 +291,17 @@ static void send_change(struct mirror *fs, struct change *change)
 	struct iovec parts[3];
 	int count = payload_of(change, parts);
 
-	if (!bind_or_drop_peer(fs, change->inode))
+	if (!bind_or_drop_peer(fs, change->inode, change->op))
 		return;
-	if (change->other && !change->makes && !bind_or_drop_peer(fs, change->other)) {
+	if (change->other && !change->makes && !bind_or_drop_peer(fs, change->other, change->op)) {
 		drop_peer(fs, EBADSLT,
 			  "a program used a file that the peer does not have for a link, rename or copy, so the peer "
 			  "needs a resync");
 		return;
 	}
 	change->frame.fid = change->inode->fid;
+	if (change->inode->name)
+		change->frame.flags |= WIRE_HAS_NAME;
 	if (change->other)
 		change->frame.other = change->other->fid;
 	if (change->makes)

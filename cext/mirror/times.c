@@ -35,15 +35,16 @@ static void send_unlisted(struct mirror *fs, struct inode *inode)
 {
 	int fd = inode_get(fs, inode);
 	struct stat st;
-	bool there = fd >= 0 && !inode_stat(fd, &st);
 	struct change change = {.frame = {.op = WIRE_TIMES, .flags = WIRE_SET_MTIME}, .inode = inode};
 
-	inode_put(inode, fd);
+	// Reads the time under the lock. Else: 1. This thread reads a time. 2. Another sets a new time and sends it.
+	// 3. This thread sends the old time, and the peer keeps that.
 	HOLD_LOCK(&fs->stream_lock);
-	if (there) {
+	if (fd >= 0 && !inode_stat(fd, &st)) {
 		change.frame.mtime_ns = wire_time(&st.st_mtim);
 		stream_change_locked(fs, &change);
 	}
+	inode_put(inode, fd);
 	inode->refs--;
 	inode_retire(fs, inode);
 }

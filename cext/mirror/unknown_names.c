@@ -39,7 +39,7 @@ int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 		return -ENOMEM;
 	count = gather(fs, handles, all);
 	for (int i = 0; i < count && found < room; i++) {
-		if (handle_has_names(&fs->parts, &handles[i]))
+		if (handle_has_names(&fs->parts, &handles[i], -1)) // after an error, too: it may have a name
 			out[found++] = handles[i];
 	}
 	return found;
@@ -53,6 +53,9 @@ int mirror_look_up(struct mirror *fs, const char *path)
 	struct stat st;
 	int error = rest ? 0 : -ENOMEM;
 
+	// Between two changes, because the kernel locks no directory for this look-up. Else: 1. This opens `b`. 2. A
+	// program renames `c` to `b`. 3. The old file gets the name `b`, and its writes go to the peer's new `b`.
+	HOLD_WRITE_LOCK(&fs->changes_lock);
 	for (char *name = rest ? strtok_r(rest, "/", &save) : NULL; name && !error; name = strtok_r(NULL, "/", &save)) {
 		error = names_look_up(fs, at, name, &st, &next);
 		inode_forget(fs, at, 1); // the directory's inode stays, because its child refers to it

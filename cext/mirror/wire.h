@@ -48,7 +48,8 @@ enum wire_flag {
 	WIRE_WANT_ACK = 1, // the primary waits for the ack of this frame
 	WIRE_DATA_ONLY = 2,
 	WIRE_SET_ATIME = 4,
-	WIRE_SET_MTIME = 8
+	WIRE_SET_MTIME = 8,
+	WIRE_HAS_NAME = 16 // the inode `fid` has a name after all earlier frames, so the peer must have it
 };
 
 struct frame {

@@ -18,7 +18,7 @@ from farmd.mirror.activitylog import journalfile
 from farmd.mirror.datapath.filesystem import MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
 from tests.mirror.certificates import make_credentials
-from tests.mirror.pair import MIRROR, EngineProcess, Pair
+from tests.mirror.pair import MIRROR, EngineError, EngineProcess, Pair, connected
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
 
@@ -92,6 +92,18 @@ def test_if_the_decision_is_against_this_node_changes_fail_and_reads_go_on(pair:
     assert os.listdir(pair.mount) is not None
 
 
+def test_a_node_that_refuses_changes_does_so_for_good() -> None:
+    """A resync may end just after the node has stepped down."""
+    with Pair() as pair:
+        pair.primary.do("refuse")
+        for way_out in (pair.join, lambda: pair.primary.do("go-alone")):
+            with pytest.raises(EngineError, match="ESHUTDOWN"):
+                way_out()
+        pair.primary.do("refuse")
+        with pytest.raises(OSError, match="Input/output error"):
+            (pair.mount / "file").touch()
+
+
 def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
     with Pair(peer_ms=500) as pair:
         pair.join()
@@ -141,7 +153,7 @@ def little_room(pair: Pair) -> Iterator[None]:
 
 
 def test_a_peer_whose_disk_is_full_is_lost_with_the_reason() -> None:
-    with Pair() as pair, little_room(pair):
+    with Pair(peer_ms=2000) as pair, little_room(pair):
         pair.join()
         writer = Writer(pair.mount / "big", bytes(4 << 20))
         writer.start()
@@ -150,6 +162,10 @@ def test_a_peer_whose_disk_is_full_is_lost_with_the_reason() -> None:
         writer.join(30)
         assert writer.error is None
         pair.secondary.close()
+        ours, silent = connected()
+        with ours, silent:  # The next peer is lost for a reason of its own.
+            pair.primary.do("attach", ours.fileno(), stream_id=1, epoch=1)
+            assert "in time" in pair.primary.wait_for("lost")["text"]
 
 
 @pytest.mark.parametrize("tls", [False, True])

@@ -34,7 +34,7 @@ class Maker(Writer):
             self.error = error
 
 
-def _library(name: str, folder: Path) -> str:
+def preload_library(name: str, folder: Path) -> str:
     source, library = Path(__file__).with_name(f"{name}.c"), folder / f"{name}.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-Wall", "-Werror", source, "-o", library], check=True)
     return str(library)
@@ -46,7 +46,7 @@ def _arm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Arm:
     number = tmp_path / "number"
     number.write_bytes(bytes(4))
     monkeypatch.setenv("NO_MEMORY", str(number))
-    monkeypatch.setenv("LD_PRELOAD", _library("nomemory", tmp_path))
+    monkeypatch.setenv("LD_PRELOAD", preload_library("nomemory", tmp_path))
 
     def arm(count: int) -> None:
         with number.open("r+b") as file:
@@ -166,7 +166,7 @@ def test_a_stream_whose_thread_cannot_start_is_lost_and_closed(arm: Arm, thread:
 
 
 def test_a_copy_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("LD_PRELOAD", _library("badcopy", tmp_path))
+    monkeypatch.setenv("LD_PRELOAD", preload_library("badcopy", tmp_path))
     with Pair() as pair:
         (pair.mount / "from").write_text("x")
         with (
@@ -180,7 +180,7 @@ def test_a_copy_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pyt
 
 def test_a_file_that_is_deleted_as_soon_as_it_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The thread that answered the fsync must not look at the file again, nor close what may be another one now."""
-    monkeypatch.setenv("LD_PRELOAD", _library("late", tmp_path))
+    monkeypatch.setenv("LD_PRELOAD", preload_library("late", tmp_path))
     monkeypatch.setenv("MALLOC_PERTURB_", "165")  # memory that was freed reads as this
     with Pair() as pair:
         for _ in range(20):

@@ -138,7 +138,8 @@ If one of the other files changes, the data path drops the peer, and the peer co
 class MirrorFileSystem:
     """The mounted directory of a primary. Call `unmount` and then `close` when it is no longer needed.
 
-    `checkpoint` and `report_again` wait for changes under way. So the thread that calls `confirm` must not call them.
+    `attach`, `freeze`, `look_up`, `checkpoint` and `report_again` wait for changes under way. So the thread that calls
+    `confirm` must not call them.
     """
 
     def __init__(self, settings: MountSettings) -> None:
@@ -190,12 +191,14 @@ class MirrorFileSystem:
         """
         link = tls.handle if tls else self._ffi.NULL
         code = self._lib.mirror_attach(self._fs, fd, link, stream_id, epoch)
-        self._check(code, "the peer", "A peer can be attached only while there is none, and with a new stream id.")
+        step = "A peer can be attached only while there is none, with a new stream id, and before this node steps down."
+        self._check(code, "the peer", step)
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
         """Acknowledge changes without the peer, also those that wait for it now. Only after the arbiter agreed."""
-        self._check(self._lib.mirror_go_alone(self._fs), "go alone", "The peer is still there: detach it first.")
+        step = "The peer is still there: detach it first. Or this node has stepped down."
+        self._check(self._lib.mirror_go_alone(self._fs), "go alone", step)
 
     def refuse(self) -> None:
         """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file."""

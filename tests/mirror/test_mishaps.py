@@ -1,0 +1,220 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One system call fails or comes late: the copies stay equal, or the data path says that they may differ."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import mmap
+import os
+import resource
+import struct
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from farmd.base.handles import scoped
+from tests.mirror.operations import name_fd
+from tests.mirror.pair import EngineError, EngineProcess, Pair
+from tests.mirror.test_memory import preload_library
+from tests.mirror.trees import differences
+from tests.mirror.writing import until
+
+pytestmark = pytest.mark.root
+LATE = 0
+
+
+@dataclass(frozen=True)
+class Mishaps:
+    """Gives `mishaps.c` its orders."""
+
+    folder: Path
+
+    def order(self, engine: EngineProcess, call: str, code: int, thread: str = "any") -> None:
+        (self.folder / f"{engine.process.pid}-{thread}-{call}").symlink_to(str(code))
+
+    def wait(self) -> None:
+        until("the mishap has begun", lambda: not os.listdir(self.folder))
+
+
+@pytest.fixture(name="mishaps")
+def _mishaps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mishaps:
+    (tmp_path / "mishaps").mkdir()
+    monkeypatch.setenv("MISHAPS", str(tmp_path / "mishaps"))
+    monkeypatch.setenv("LD_PRELOAD", preload_library("mishaps", tmp_path))
+    return Mishaps(tmp_path / "mishaps")
+
+
+@pytest.fixture(name="pair")
+def _pair(mishaps: Mishaps) -> Iterator[Pair]:
+    with Pair() as pair:
+        yield pair
+
+
+@pytest.fixture(name="crowded")
+def _crowded(pair: Pair) -> Iterator[None]:
+    """The peer is attached, and keeps no further file open."""
+    pair.secondary.do("pause", ms=0)  # When it answers, it has set its own limit.
+    resource.prlimit(pair.secondary.process.pid, resource.RLIMIT_NOFILE, (64, 64))
+    pair.join()
+    with ExitStack() as files:  # The kernel could forget closed files, and the peer would then close them.
+        for number in range(40):
+            files.enter_context((pair.mount / str(number)).open("wb"))
+        yield
+
+
+@pytest.mark.usefixtures("crowded")
+def test_a_peer_tells_a_file_that_it_cannot_read_from_one_that_is_gone(pair: Pair, mishaps: Mishaps) -> None:
+    with (pair.mount / "gone").open("wb", buffering=0) as file:
+        (pair.mount / "gone").unlink()
+        file.write(b"skipped")
+        os.fsync(file.fileno())
+    with (pair.mount / "file").open("wb", buffering=0) as file, ThreadPoolExecutor() as threads:
+        pair.await_acks()
+        mishaps.order(pair.secondary, "open_by_handle_at", errno.ESTALE)
+        writing = threads.submit(file.write, b"needed")
+        lost = pair.primary.wait_for("lost", 10)
+        pair.primary.do("refuse")
+        assert lost["code"] == errno.EIO
+        assert isinstance(writing.exception(), OSError)
+
+
+@pytest.mark.parametrize(("code", "event"), [(errno.ENOMEM, "lost"), (errno.EIO, "disk-failed")])
+def test_a_file_that_may_have_a_name_is_not_skipped(pair: Pair, mishaps: Mishaps, code: int, event: str) -> None:
+    """If the disk fails, the peer stays in sync, so that it can take over."""
+    with scoped(os.open(pair.mount, os.O_TMPFILE | os.O_RDWR)) as fd, ThreadPoolExecutor() as threads:
+        pair.join()
+        os.fdatasync(fd)  # The peer does not need this file.
+        mishaps.order(pair.primary, "fstatat", code, "mirror-fuse")
+        syncing = threads.submit(os.fdatasync, fd)
+        assert pair.primary.wait_for_any("lost", "disk-failed", timeout_s=10)["type"] == event
+        pair.primary.do("refuse" if event == "lost" else "await-acks")
+        assert isinstance(syncing.exception(), OSError)
+
+
+@contextmanager
+def _file_of_unknown_name(pair: Pair) -> Iterator[int]:
+    """The descriptor of `b`. The data path knew the file as `a`, which is removed. The copy has a `b`, too."""
+    (pair.copy / "b").touch()
+    with scoped(os.open(pair.mount / "a", os.O_RDWR | os.O_CREAT)) as fd:
+        os.link(pair.mount / "a", pair.mount / "b")
+        (pair.mount / "a").unlink()
+        yield fd
+
+
+def test_the_name_of_a_file_that_could_not_be_looked_at_is_searched_for(pair: Pair, mishaps: Mishaps) -> None:
+    with _file_of_unknown_name(pair) as fd:
+        mishaps.order(pair.primary, "open_by_handle_at", errno.EMFILE)
+        pair.join()
+        mishaps.wait()
+        with ThreadPoolExecutor() as threads:
+            writing = threads.submit(os.write, fd, b"written")
+            until("it is written or suspended", lambda: writing.done() or _is_undecided(pair))
+            pair.primary.do("detach")
+            pair.primary.do("go-alone")
+    assert (pair.copy / "b").read_bytes() == b"written"
+
+
+def _is_undecided(pair: Pair) -> bool:
+    return bool(pair.primary.do("stats")["stats"]["state"] == "undecided")
+
+
+def test_a_rename_during_the_search_for_a_name_leads_no_write_astray(pair: Pair, mishaps: Mishaps) -> None:
+    (pair.mount / "c").touch()
+    with _file_of_unknown_name(pair) as fd, ThreadPoolExecutor() as threads:
+        mishaps.order(pair.primary, "name_to_handle_at", LATE)
+        searching = threads.submit(lambda: [pair.primary.do(verb) for verb in ("freeze", "thaw")])
+        mishaps.wait()
+        (pair.mount / "c").rename(pair.mount / "b")
+        searching.result()
+        # The kernel forgets the new `b`. Else the next search would find that file, and give it its name back.
+        subprocess.run(["mount", "-i", "-o", "remount", "none", pair.mount], check=True)
+        time.sleep(0.5)
+        pair.join()
+        os.write(fd, b"for the old file")
+    assert (pair.copy / "b").read_bytes() == b""
+
+
+@contextmanager
+def _writing_asynchronously(fd: int) -> Iterator[Callable[[bytes], None]]:
+    """A function that begins to fill the file's first page with a byte. The block ends when all writes have."""
+    setup, destroy, submit = {"x86_64": (206, 207, 209), "aarch64": (0, 1, 2)}[os.uname().machine]
+    call, context, pages = ctypes.CDLL(None).syscall, ctypes.c_ulong(), []
+    assert call(setup, 8, ctypes.byref(context)) == 0
+
+    def begin(byte: bytes) -> None:
+        pages.append(page := mmap.mmap(-1, 4096))
+        page.write(byte * 4096)
+        address = ctypes.addressof(ctypes.c_char.from_buffer(page))
+        request = ctypes.c_char_p(struct.pack("16xH2xIQQ24x", 1, fd, address, 4096))  # struct iocb: a write
+        assert call(submit, context, ctypes.c_long(1), ctypes.byref(request)) == 1
+
+    try:
+        yield begin
+    finally:
+        call(destroy, context)
+
+
+def test_overlapping_writes_have_the_same_order_on_both_nodes(pair: Pair, mishaps: Mishaps) -> None:
+    pair.join()
+    (pair.mount / "file").write_bytes(bytes(4096))
+    with scoped(os.open(pair.mount / "file", os.O_RDWR | os.O_DIRECT)) as fd, _writing_asynchronously(fd) as begin:
+        mishaps.order(pair.primary, "pwrite", LATE)
+        begin(b"A")
+        mishaps.wait()
+        begin(b"B")
+    assert [(each / "file").read_bytes()[:1] for each in (pair.backing, pair.copy)] == [b"B", b"B"]
+
+
+def test_a_file_without_a_name_gets_none_after_a_peer_is_attached(pair: Pair) -> None:
+    with scoped(os.open(pair.mount, os.O_TMPFILE | os.O_RDWR)) as fd:
+        pair.join()
+        with pytest.raises(OSError, match=f"Errno {errno.EXDEV}"):
+            name_fd(fd, os.fsencode(pair.mount / "named"))
+    pair.await_acks()
+    assert os.listdir(pair.backing) == []
+
+
+def test_a_rename_that_cannot_be_reported_is_not_made(pair: Pair, mishaps: Mishaps) -> None:
+    (pair.mount / "folder").mkdir()
+    mishaps.order(pair.primary, "name_to_handle_at", errno.ENOMEM)
+    with pytest.raises(OSError, match=os.strerror(errno.ENOMEM)):
+        (pair.mount / "folder").rename(pair.mount / "moved")
+    assert os.listdir(pair.backing) == ["folder"]
+
+
+def test_a_receiver_that_cannot_acknowledge_says_so(pair: Pair, mishaps: Mishaps) -> None:
+    pair.join()
+    mishaps.order(pair.secondary, "sendmsg", errno.EPIPE)
+    with pytest.raises(EngineError):
+        pair.await_acks()
+    assert pair.secondary.wait_for("ended")["text"] == "the connection to the primary broke"
+
+
+def test_a_file_that_cannot_be_opened_for_an_fsync_is_reported(pair: Pair, mishaps: Mishaps) -> None:
+    with (pair.mount / "file").open("wb") as file:
+        mishaps.order(pair.primary, "open_by_handle_at", errno.EIO)
+        with pytest.raises(OSError, match="Input/output error"):
+            os.fsync(file.fileno())
+    pair.primary.wait_for("disk-failed", 10)
+
+
+def test_an_old_modification_time_does_not_follow_a_new_one(pair: Pair, mishaps: Mishaps) -> None:
+    pair.join()
+    with (pair.mount / "file").open("wb", buffering=0) as file:
+        pair.await_acks()
+        mishaps.order(pair.primary, "fstatat", LATE, "mirror-clock")
+        file.write(b"one")
+        mishaps.wait()
+        time.sleep(0.05)  # The next write gets another time.
+        file.write(b"two")
+        os.fsync(file.fileno())
+    time.sleep(1.5)  # The late thread has sent its time.
+    pair.await_acks()
+    assert differences(pair.backing, pair.copy) == []
