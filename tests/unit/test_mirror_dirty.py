@@ -319,6 +319,23 @@ def test_a_dump_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path,
     assert load(tmp_path / "journal", MIRROR) == newer
 
 
+@pytest.mark.parametrize("lost", [0, 5])
+def test_blocks_of_a_torn_dump_are_not_taken_for_those_of_a_later_edition(tmp_path: Path, lost: int) -> None:
+    """A crash keeps block `lost` of a long dump from the disk. The next run writes a short dump into the same half."""
+    path, long = tmp_path / "journal", Bitmap()
+    long.apply(Mark(Extent(ExtentKind.INODE, b"h%d" % number), 1, False) for number in range(3000))
+    clear(path, MIRROR)
+    clear(path, MIRROR, long)
+    with path.open("r+b") as raw:
+        raw.seek(lost * BLOCK_BYTES)  # the second edition is in half 0
+        raw.write(bytes(BLOCK_BYTES))
+    mark = Mark(LARGE[0], 1, True)
+    with contextlib.closing(JournalFile(path, MIRROR)) as file:
+        assert file.begin(file.read())
+        assert file.append([mark])
+    assert load(path, MIRROR).marks == {mark.extent: mark}
+
+
 @pytest.mark.parametrize("cut", range(12))
 def test_any_prefix_of_the_writes_is_a_journal(cut: int) -> None:
     """As if the power went between two sectors: what is whole is believed, and what follows is not."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -18,6 +19,8 @@ from farmd.mirror.activitylog.journal import BLOCK_BYTES, Block, BlockPosition, 
 HALF_BYTES = 16 << 20
 _HALF_BLOCKS = HALF_BYTES // BLOCK_BYTES
 _READ_BYTES = 16 * BLOCK_BYTES
+_STEP_BITS = 28
+"""An edition's number has 64 bits, so there is room for 2**35 editions."""
 
 
 class JournalFile:
@@ -50,7 +53,11 @@ class JournalFile:
 
     def begin(self, bitmap: Bitmap) -> bool:
         """Begin a new edition with a dump of `bitmap`. False: it is too large, and nothing was written."""
-        return self._write(*journal.begin(self._mirror, self._position.edition + 1, bitmap), _HALF_BLOCKS // 2)
+        # The other half may hold blocks of a dump that a crash has torn. With the same number, a reader would take them
+        # for blocks of this edition. That number is lost if the first block is, so the step is random. It is odd, to
+        # change the half.
+        edition = self._position.edition + 1 + 2 * secrets.randbits(_STEP_BITS)
+        return self._write(*journal.begin(self._mirror, edition, bitmap), _HALF_BLOCKS // 2)
 
     def append(self, lines: Sequence[Line]) -> bool:
         """Add lines. False: there is no room, and nothing was written; call `begin`."""
@@ -75,8 +82,8 @@ class JournalFile:
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
     """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
 
-    A damaged file is replaced, because editions begin at 1 again. If the file were kept, a reader could take one of its
-    old blocks for a part of the new journal.
+    A damaged file is replaced, because editions begin at 0 again. If the file were kept, a reader could take one of its
+    old editions for the newest.
     """
     with ExitStack() as opened:
         file = opened.enter_context(closing(JournalFile(path, mirror)))
