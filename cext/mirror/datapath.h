@@ -305,7 +305,8 @@ int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offs
 // after the change.
 int dirty_name(struct mirror *fs, struct inode *dir, const char *name, bool deep);
 int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct inode *inode);
-// Also fails if it cannot look at one of the two files: it would not know what to report.
+// These two also fail if they cannot look at a file that loses a name: they would not know what to report.
+int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory);
 int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c

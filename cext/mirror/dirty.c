@@ -13,7 +13,8 @@
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed or truncated while it is large. So is a file of which one change touches more than 16 GiB. A
-// directory that is made, moved or removed is reported by name (dirty_name).
+// directory that is made, moved or removed is reported by name (dirty_name). While the peer is away, a file that loses
+// one of several names is reported as a whole, too (dirty_remove).
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -195,8 +196,9 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// Reports the file that a rename moves or replaces. Sets `*deep` if it is a directory. 0 or -errno.
-static int report_renamed_file(struct mirror *fs, struct inode *dir, const char *name, bool *deep)
+// Reports the file that loses this name, if it has further names or a rename moves or replaces it. Sets `*deep` if it
+// is a directory. 0 or -errno.
+static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
 	struct inode *inode;
@@ -207,19 +209,34 @@ static int report_renamed_file(struct mirror *fs, struct inode *dir, const char 
 	if (error)
 		return error == -ENOENT ? 0 : error;
 	*deep |= S_ISDIR(st.st_mode);
-	if (S_ISREG(st.st_mode))
+	if (!S_ISDIR(st.st_mode) && (st.st_nlink > 1 || (is_renamed && S_ISREG(st.st_mode))))
 		dirty_report(fs, MIRROR_EVENT_WHOLE, inode, 0, 0);
 	inode_forget(fs, inode, 1);
 	return 0;
 }
 
+static bool is_paired(struct mirror *fs)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	return fs->state == MIRROR_PAIRED;
+}
+
+// A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
+// file's contents into it. So the next round must compare the file under a name that stays.
+int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory)
+{
+	int error = is_directory || is_paired(fs) ? 0 : report_file_at(fs, dir, name, false, &is_directory);
+
+	return error ? error : dirty_name(fs, dir, name, is_directory);
+}
+
 int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name)
 {
 	bool deep = false;
-	int error = report_renamed_file(fs, from, name, &deep);
+	int error = report_file_at(fs, from, name, true, &deep);
 
 	if (!error)
-		error = report_renamed_file(fs, to, new_name, &deep);
+		error = report_file_at(fs, to, new_name, true, &deep);
 	if (error)
 		return error;
 	dirty_name(fs, from, name, deep);

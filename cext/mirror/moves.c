@@ -118,10 +118,10 @@ static int remove_name(struct worker *worker, struct inode *parent, struct op *o
 	struct mirror *fs = worker->fs;
 	const char *name = worker->body;
 	bool is_directory = *(bool *)context;
-	int dir, error;
+	int dir, error = dirty_remove(fs, parent, name, is_directory);
 
-	if (dirty_name(fs, parent, name, is_directory))
-		return -EIO;
+	if (error)
+		return error;
 	keep_open(fs, parent, name);
 	dir = inode_get(fs, parent);
 	error = dir < 0 ? dir : unlinkat(dir, name, is_directory ? AT_REMOVEDIR : 0) ? -errno : 0;

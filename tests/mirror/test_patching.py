@@ -162,13 +162,15 @@ def test_a_symlink_that_leads_out_is_replaced_and_never_followed(target: Target,
 def test_a_link_that_the_failback_itself_makes_is_not_followed_either(target: Target) -> None:
     link = stat.S_IFLNK | 0o777
     outside = str(target.victim.parent)
-    assert "could not be made" in target.take(
+    target.take(
         (Op.SPECIAL, at("new", mode=link, rdev=0, to=hexed(outside)), b""), (Op.SMALL, at("new/victim"), b"bad")
     )
+    assert target.answers[-1]["missing"] == [hexed("new")]
     assert os.readlink(target.inside / "new") == outside
     # A folder that is looked at, becomes a link, and is named again: what was open before is not what is there now.
     frames = [(Op.SMALL, at("folder/a"), b"abc"), (Op.SPECIAL, at("folder", mode=link, rdev=0, to=hexed(outside)), b"")]
-    assert "could not be made" in target.take(*frames, (Op.SMALL, at("folder/victim"), b"bad"))
+    target.take(*frames, (Op.SMALL, at("folder/victim"), b"bad"))
+    assert target.answers[-1]["missing"] == [hexed("folder")]
     assert not (target.inside / "folder/a").exists()
 
 

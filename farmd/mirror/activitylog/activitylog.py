@@ -315,6 +315,8 @@ class ActivityLog:
         """At most `extents` extents and `blocks` blocks of files differ, and nothing else must be compared."""
         if self._suspect or len(self._fine) > extents:
             return False
+        if any(extent.kind in (ExtentKind.WHOLE, ExtentKind.NAME) for extent in self._fine):
+            return False  # One such extent may stand for terabytes.
         return sum(mask.bit_count() for extent, mask in self._fine.items() if extent.kind is ExtentKind.DATA) <= blocks
 
     def counts(self) -> tuple[int, int]:

@@ -161,11 +161,17 @@ class LogKeeper:
             self._forget_covered()
 
     def _forget_covered(self) -> None:
+        with self.forgetting() as log:
+            if self._covered is None:
+                raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
+            log.checkpointed(self._covered)
+
+    @contextmanager
+    def forgetting(self) -> Iterator[ActivityLog]:
+        """`changing`, after both disks were synced. Raises KernelError, and calls `failed`, if the journal fails."""
         try:
             with self.changing() as log:
-                if self._covered is None:
-                    raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
-                log.checkpointed(self._covered)
+                yield log
         except OSError as error:
             self._failed(f"{_UNWRITABLE}: {reason(error)}")
             raise KernelError("the checkpoint", _UNWRITABLE, SEE_LOG) from error

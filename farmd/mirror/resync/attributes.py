@@ -12,6 +12,7 @@ import stat
 from typing import Any
 
 from farmd.base import handles
+from farmd.mirror.datapath.beneath import UnlessGone
 from farmd.mirror.datapath.native import checked, library
 
 Attributes = dict[str, Any]
@@ -56,7 +57,12 @@ def _extended(fd: int) -> dict[str, str]:
         if error.errno in (errno.EOPNOTSUPP, errno.EPERM):
             return {}
         raise
-    return {os.fsencode(name).hex(): os.getxattr(path, name).hex() for name in names if not name.startswith(_XFS_ACL)}
+    found = {}
+    for name in names:
+        if not name.startswith(_XFS_ACL):
+            with UnlessGone(errno.ENODATA):  # A program has just removed it.
+                found[os.fsencode(name).hex()] = os.getxattr(path, name).hex()
+    return found
 
 
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:

@@ -63,25 +63,17 @@ class FileSender:
         if st.st_size > INLINE_BYTES:
             self.send_differing(path, [(0, st.st_size)])
             return
-        data = self._read_small(path)
-        if data is not None:
-            meta = {"p": path.hex(), "n": st.st_nlink, "a": attributes.read(fd, st)}
-            self._link.send(Op.SMALL, meta, data)
-            self.sent.add(path)
-            self._count(len(data))
-
-    def _read_small(self, path: bytes) -> bytes | None:
-        with beneath.opened(self._root, path, os.O_RDONLY) as fd:
-            if fd is None:
-                return None
+        with _for_reading(fd) as readable:
             data = b""  # A read ends early before a bad block. Only the next read reports the error.
-            while len(data) < INLINE_BYTES and (more := os.pread(fd, INLINE_BYTES - len(data), len(data))):
+            while len(data) < INLINE_BYTES and (more := os.pread(readable, INLINE_BYTES - len(data), len(data))):
                 data += more
-            return data
+        self._link.send(Op.SMALL, {"p": path.hex(), "n": st.st_nlink, "a": attributes.read(fd, st)}, data)
+        self.sent.add(path)
+        self._count(len(data))
 
     def send_ranges(self, path: bytes, file: int, ranges: list[Range]) -> None:
         """Send these ranges without comparing them first. Raises PeerError, OSError."""
-        with handles.scoped(os.open(handles.through(file), os.O_RDONLY | os.O_CLOEXEC)) as fd:
+        with _for_reading(file) as fd:
             self._begin(path, fd, os.fstat(fd))
             for offset, length in ranges:
                 self._send_range(fd, offset, length)
@@ -92,7 +84,10 @@ class FileSender:
 
         Without ranges, only the size is compared. If it differs, all of the file is compared.
 
-        `whole`: the target makes the file if it lacks it. Otherwise the target reports the file as missing.
+        `whole`: the target makes the file anew if it lacks it, or if its file has more names. So the ranges must cover
+        the file, and its other names must follow. Otherwise the target reports the file as missing.
+
+        Nothing is sent if the file has left `path`. The data path has reported that, so the next round sends the file.
         """
         with beneath.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
             if fd is None or not stat.S_ISREG(os.fstat(fd).st_mode):
@@ -113,9 +108,8 @@ class FileSender:
                 return
             with FieldsOf("an answer"):
                 size, digests = meta["size"], _by_range(ask.ranges, meta["counts"], theirs)
-            self._paced(0)
             if not (ask.ranges or ask.holes) and ask.st.st_size != size and ask.st.st_size:
-                self.send_differing(ask.path, [(0, ask.st.st_size)])
+                self.send_differing(ask.path, [(0, ask.st.st_size)], whole=ask.whole)
                 return
             self._begin(ask.path, ask.fd, ask.st, whole=ask.whole)
             for offset, length in ask.holes:
@@ -164,6 +158,11 @@ class FileSender:
     def _count(self, size: int) -> None:
         self.content_bytes += size
         self._paced(size)
+
+
+def _for_reading(file: int) -> handles.OpenFd[int]:
+    """Open the file of an O_PATH descriptor. Its path may lead to something else by now, such as a FIFO."""
+    return handles.scoped(os.open(handles.through(file), os.O_RDONLY | os.O_CLOEXEC))
 
 
 def _by_range(ranges: list[Range], counts: list[int], digests: bytes) -> list[bytes]:

@@ -14,10 +14,11 @@ import contextlib
 import json
 import socket
 import struct
+import time
 from enum import IntEnum
 from typing import Any
 
-from farmd.base.errors import FarmError, PeerError
+from farmd.base.errors import FarmError, PeerError, TimedOut
 
 _HEAD = struct.Struct("<BII")
 MAX_META = 32 << 20
@@ -87,14 +88,18 @@ class FrameSocket:
         self._sock = sock
         self._in = sock.makefile("rb", buffering=1 << 20)
         self._out = bytearray()
+        self._end_s: float | None = None
         self.bytes_sent = 0
         self.is_aborted = False
 
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
         """Send a frame, or keep it until 64 KiB are gathered or `flush` is called.
 
-        Raises LogWrong if `meta` is too long.
+        Raises LogWrong if `meta` is too long, and TimedOut if the time of `limit` is over.
         """
+        if self._end_s is not None and time.monotonic() > self._end_s:
+            cause = f"its last round took longer than {self._sock.gettimeout():g} s, for which changes may be frozen"
+            raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends")
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse it, each time again.
             raise LogWrong(
@@ -141,7 +146,11 @@ class FrameSocket:
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
-        """From now on the peer counts as lost if one read or write takes longer than this. None: wait for ever."""
+        """Changes are frozen, and may be for so long. None: they go on, and there is no limit.
+
+        After that time no frame is sent. The peer counts as lost if one read or write takes that long.
+        """
+        self._end_s = None if seconds is None else time.monotonic() + seconds
         self._sock.settimeout(seconds)
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from farmd.base.errors import FarmError, PeerError, TimedOut, reason
+from farmd.base.errors import FarmError, PeerError, reason
 from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind
 from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
@@ -174,13 +174,13 @@ class LogResync:
 
     def _forget_sent(self) -> None:
         self._keeper.await_tally(lambda: not self._link.is_aborted)
-        with self._keeper.changing() as log:
+        with self._keeper.forgetting() as log:
             log.sent()
 
     def _freeze(self) -> None:
         self._frozen_at = time.monotonic()
+        self._link.limit(self._freeze_s)
         self._keeper.fs.freeze()
-        self._link.limit(self._freeze_s)  # applications must not wait longer for a silent peer
 
     def _thaw(self) -> None:
         if self._frozen_at is not None:
@@ -190,12 +190,8 @@ class LogResync:
             self._frozen_at = None
 
     def _paced(self, size: int) -> None:
-        """`size` bytes were sent: wait as the rate demands. Raises TimedOut if changes are frozen for too long."""
-        if self._frozen_at is not None:
-            if time.monotonic() > self._frozen_at + self._freeze_s:
-                cause = f"its last round took longer than {self._freeze_s:g} s, for which changes may be frozen"
-                raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends")
-        elif rate := self._rate_bytes_s():
+        """`size` bytes were sent: wait as the rate demands, unless changes are frozen."""
+        if self._frozen_at is None and (rate := self._rate_bytes_s()):
             self._limiter = self._limiter.filled(time.monotonic_ns(), rate).taken(size)
             wait_ns = self._limiter.wait_ns(rate)
             if wait_ns:

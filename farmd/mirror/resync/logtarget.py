@@ -28,6 +28,8 @@ _MOST_MISSING = 100
 """One answer names at most this many files that the target lacks."""
 _MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
 _MOST_PATH_CHARS = 200
+_NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.SMALL, Op.LINK})
+"""Frames that make a name. If the directory for it is missing, the target reports that directory instead."""
 
 
 class LogResyncTarget:
@@ -86,7 +88,8 @@ class LogResyncTarget:
             if op not in self._acts:
                 raise ValueError(f"the primary may not send frame {op}")
             try:
-                self._acts[op](meta, data)
+                if op not in _NEED_THEIR_FOLDER or self._expect_folder_of(self._path(meta["p"], root=op is Op.FOLDER)):
+                    self._acts[op](meta, data)
             except OSError as error:
                 if "p" in meta:  # Name the file: it may be one that this file system cannot hold.
                     error.filename = os.fsdecode(bytes.fromhex(meta["p"]))[-_MOST_PATH_CHARS:]
@@ -94,9 +97,16 @@ class LogResyncTarget:
 
     # ---- names ----
 
-    def _remove_path(self, meta: Meta, _: bytes) -> None:
+    def _expect_folder_of(self, path: bytes) -> bool:
+        """Whether the directory of `path` is there. If not, it is noted as missing."""
         with beneath.UnlessGone():
-            self._clear(self._path(meta["p"]))
+            self._parent(path)
+            return True
+        self._note_missing(os.path.dirname(path).hex())
+        return False
+
+    def _remove_path(self, meta: Meta, _: bytes) -> None:
+        self._clear(self._path(meta["p"]))
 
     def _make_folder(self, meta: Meta, _: bytes) -> None:
         path = self._path(meta["p"], root=True)
@@ -143,10 +153,8 @@ class LogResyncTarget:
             self._clear(path)
 
     def _is_at(self, path: bytes, st: os.stat_result) -> bool:
-        with beneath.UnlessGone():
-            there = self._stat(path)
-            return there is not None and os.path.samestat(there, st)
-        return False
+        there = self._stat(path)
+        return there is not None and os.path.samestat(there, st)
 
     def _hard_link(self, meta: Meta, _: bytes) -> None:
         path, to = self._path(meta["p"]), self._path(meta["to"])
@@ -235,7 +243,7 @@ class LogResyncTarget:
         return path
 
     def _note_missing(self, path: str) -> None:
-        if len(self._missing) <= _MOST_MISSING:
+        if len(self._missing) <= _MOST_MISSING and path not in self._missing:
             self._missing.append(path)
 
     def _answer(self, meta: Meta, data: bytes = b"") -> None:
@@ -256,12 +264,11 @@ class LogResyncTarget:
             self._folder = None
 
     def _stat(self, path: bytes) -> os.stat_result | None:
-        try:
+        with beneath.UnlessGone():
             if not path:
                 return os.fstat(self._root)
             return os.stat(_name(path), dir_fd=self._parent(path), follow_symlinks=False)
-        except FileNotFoundError:
-            return None
+        return None
 
     def _clear(self, path: bytes) -> None:
         """Remove whatever is at `path`."""

@@ -6,7 +6,7 @@ attributes of directories. Excluded paths are left out.
 
 If a round must make a path equal whose file has several names, it needs all those names. The log knows the names that
 changed, and at most one more. If others are missing, `inodepaths.names_of` looks for them after this round, and the
-next round sends the file. To send only changed contents or attributes, one name is enough.
+next round sends the file. To send changed contents or attributes of a regular file, one name is enough.
 """
 
 from __future__ import annotations
@@ -98,6 +98,8 @@ class RoundSender:
             self._files.finish()
             for path in sorted(self._folders, reverse=True):
                 self._send_folder_attributes(path)
+        except Unfindable as error:
+            raise LogWrong("the activity log", str(error), "Everything is compared") from error
         finally:
             self._files.close()
 
@@ -133,7 +135,7 @@ class RoundSender:
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
-        if self._frozen:
+        if self._frozen and not self.left.unknown_names:  # A path that was skipped may still be a name of this file.
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
@@ -142,10 +144,7 @@ class RoundSender:
     # ---- names ----
 
     def _send_names(self, work: RoundWork) -> None:
-        try:
-            self._changed, folders = self._paths.paths_and_folders(self._extents())
-        except Unfindable as error:
-            raise LogWrong("the activity log", str(error), "Everything is compared") from error
+        self._changed, folders = self._paths.paths_and_folders(self._extents())
         for path in sorted(self._changed | work.paths):
             self._send_path(path)
         for path in sorted(folders | work.folders):
@@ -200,7 +199,9 @@ class RoundSender:
             child = join(path, name)
             try:
                 st = os.stat(child, dir_fd=self._root, follow_symlinks=False)
-            except FileNotFoundError:
+            except OSError as error:
+                if error.errno not in beneath.GONE:
+                    raise
                 continue
             if stat.S_ISDIR(st.st_mode):
                 self._link.send(Op.FOLDER, {"p": child.hex(), "expected": True})
@@ -256,29 +257,31 @@ class RoundSender:
             first = min(paths & kept or paths - self._changed or paths)
             self._done |= paths
             self._link.send(Op.NAMES, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
-            self._send_first_name(first)
+            if not self._send_first_name(first):
+                self.left.paths |= paths
+                continue
             for path in sorted(paths - {first}):
                 self._folders.add(os.path.dirname(path))
                 self._link.send(Op.LINK, {"p": path.hex(), "to": first.hex()})
 
-    def _send_first_name(self, path: bytes) -> None:
-        """Send the file under one of its names. The target must have the file before it can link the other names."""
+    def _send_first_name(self, path: bytes) -> bool:
+        """Send the file under one of its names, so that the target can link the others. False: that name is gone."""
         with beneath.opened(self._root, path, os.O_PATH) as fd:
-            if fd is None:
-                return
-            st = os.fstat(fd)
+            if fd is None or stat.S_ISDIR((st := os.fstat(fd)).st_mode):
+                return False
             if not stat.S_ISREG(st.st_mode):
                 self._send_special(path, fd, st)
-                return
+                return True
         self._files.send_differing(path, [(0, st.st_size)])
         self._files.finish()
+        return path in self._files.sent
 
     # ---- contents ----
 
     def _send_contents(self, work: RoundWork) -> None:
         for path, ranges in sorted(work.files.items()):
             if path not in self._done and not excludes(self._excluded, path):
-                self._files.send_differing(path, ranges)
+                self._files.send_differing(path, ranges, whole=False)
         by_file: dict[bytes, list[Extent]] = {}
         for extent in self._extents():
             if extent.kind in (ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.DATA):
@@ -296,12 +299,17 @@ class RoundSender:
     def _send_file(self, found: FoundInode, extents: list[Extent]) -> None:
         if found.path in self._done or excludes(self._excluded, found.path):
             return
+        # The target must not make a file with several names anew here: its other names would keep the old file.
+        has_one_name = found.st.st_nlink == 1
         if stat.S_ISDIR(found.st.st_mode):
             self._folders.add(found.path)
         elif not stat.S_ISREG(found.st.st_mode):
-            self._send_special(found.path, found.fd, found.st)
+            if has_one_name:
+                self._send_special(found.path, found.fd, found.st)
+            else:
+                self.left.unknown_names.add(extents[0].handle)
         elif any(extent.kind is ExtentKind.WHOLE for extent in extents):
-            self._files.send_differing(found.path, [(0, found.st.st_size)])
+            self._files.send_differing(found.path, [(0, found.st.st_size)], whole=has_one_name)
         else:
             suspect = ranges_of.of_masks(self._batch.suspect, extents, found.st.st_size)
             self._files.send_ranges(

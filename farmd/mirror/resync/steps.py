@@ -99,7 +99,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
         if progress.sent_much() and progress.is_complete():
             yield ResyncStep.SYNC_DISKS
             yield ResyncStep.FORGET_SENT
-        if progress.was_quick():
+        if progress.was_quick() and progress.is_complete():  # What a round has left may be large.
             break
     for _ in range(_LAST_ROUNDS):
         yield ResyncStep.FIND_NAMES

@@ -1,0 +1,265 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A resync from the activity log while programs change the tree: each test makes its change at one chosen step."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from farmd.base import handles
+from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
+from farmd.mirror.datapath import beneath
+from tests.mirror.logpair import LogPair
+from tests.mirror.nodes import mutated
+from tests.mirror.test_failback import poke
+
+pytestmark = pytest.mark.root
+
+HOOKS = """
+import errno, os, pathlib, subprocess, time
+from farmd.mirror.activitylog import inodepaths, journalfile
+from farmd.mirror.resync import contents, logresync, round
+
+def hook(owner, name):
+    original, script = getattr(owner, name), pathlib.Path(FOLDER, name)
+
+    def hooked(*args, **more):
+        if os.access(script, os.F_OK):
+            code = script.read_text()
+            script.unlink()
+            exec(code)
+        return original(*args, **more)
+
+    setattr(owner, name, hooked)
+
+for name in ("_send_names", "_send_linked", "_send_contents", "_send_path", "_send_folder_attributes"):
+    hook(round.RoundSender, name)
+hook(contents.FileSender, "send_whole")
+hook(contents.FileSender, "send_differing")
+hook(inodepaths.InodePaths, "last_seen_path")
+hook(logresync.LogResync, "_forget_sent")
+hook(os, "getxattr")
+hook(os, "stat")
+"""
+SIZE = 3 << 20
+
+
+class HookedPair(LogPair):
+    """The primary runs a script once, just before it calls a function in `HOOKS`."""
+
+    def __init__(self, scripts: Path, freeze_s: float = 60.0, lines: str = "") -> None:
+        self.scripts = scripts
+        with mutated(scripts, f"FOLDER = {str(scripts)!r}\n{HOOKS}\n{lines}"):
+            super().__init__(freeze_s)
+
+    def before(self, function: str, code: str) -> None:
+        (self.scripts / function).write_text(code)
+
+    def shell_before(self, function: str, command: str) -> None:
+        """A program runs `command` in the mounted directory."""
+        self.before(function, f"subprocess.run(['sh', '-ec', {f'cd {self.mount}; {command}'!r}], check=True)")
+
+    def linked(self, names: str) -> None:
+        """Make a file with each letter as a name."""
+        (self.mount / names[0]).write_bytes(os.urandom(SIZE))
+        for name in names[1:]:
+            os.link(self.mount / names[0], self.mount / name)
+
+    def settle_and_part(self) -> None:
+        self.fail_back()
+        self.await_empty_log()
+        self.part()
+
+    def check(self, their_log: Bitmap | None = None) -> None:
+        """A resync, in which all scripts run, makes the copies equal."""
+        self.fail_back(their_log)
+        assert {path.name for path in self.scripts.iterdir()} <= {"sitecustomize.py", "__pycache__"}
+        assert self.differences() == []
+
+
+@pytest.fixture(name="pair")
+def _pair(tmp_path: Path) -> Iterator[HookedPair]:
+    """Its first round is never frozen."""
+    pair = HookedPair(tmp_path, lines="logresync._FEW_EXTENTS = -1")
+    with pair:
+        yield pair
+
+
+def marking(path: Path, kind: ExtentKind) -> Bitmap:
+    """A log that names the first block of this file, or this directory."""
+    with handles.scoped(os.open(path, os.O_PATH)) as fd:
+        extent = Extent(kind, beneath.handle_of(fd))
+    return Bitmap({extent: Mark(extent, 1, compare=False)})
+
+
+# ---- files with several names ----
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_a_file_in_the_targets_log_loses_a_name(pair: HookedPair, name: str) -> None:
+    pair.linked("ab")
+    pair.settle_and_part()
+    poke(pair.copy / "a", 5, b"never sent")
+    pair.shell_before("_send_names", f"rm {name}")
+    with (pair.copy / "a").open():  # so the kernel knows a name of it
+        pair.check(marking(pair.copy / "a", ExtentKind.DATA))
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize("names", ["b", "bc"])
+def test_the_name_goes_by_which_a_linked_file_is_to_be_sent(pair: HookedPair, names: str, is_new: bool) -> None:
+    if not is_new:
+        pair.linked("a")
+    pair.settle_and_part()
+    pair.linked("a" + names)
+    (pair.mount / "a").rename(pair.mount / "x")  # The log names all names now, so the first round sends the file.
+    (pair.mount / "x").rename(pair.mount / "a")
+    pair.shell_before("_send_linked", "rm a")
+    pair.check()
+
+
+def test_the_name_goes_by_which_contents_are_to_be_sent(pair: HookedPair) -> None:
+    pair.linked("ba")
+    pair.settle_and_part()
+    os.truncate(pair.mount / "a", 5000)
+    pair.before("send_differing", f"subprocess.run([b'rm', {bytes(pair.mount)!r} + b'/' + args[1]], check=True)")
+    pair.check()
+
+
+@pytest.mark.parametrize("is_fifo", [False, True])
+def test_a_changed_file_loses_one_of_three_names(pair: HookedPair, is_fifo: bool) -> None:
+    first = pair.mount / "c"
+    os.mkfifo(first) if is_fifo else first.write_bytes(os.urandom(SIZE))
+    for name in "ba":
+        os.link(first, pair.mount / name)
+    pair.settle_and_part()
+    os.chmod(pair.mount / "a", 0o600) if is_fifo else os.truncate(pair.mount / "a", 5000)
+    pair.shell_before("_send_names", "rm c")
+    pair.check()
+
+
+def test_a_changed_file_takes_the_name_of_another_with_as_many_names(pair: HookedPair) -> None:
+    """The target takes the file that it still has there for the changed one, and writes into it."""
+    for names in ("ab", "cd", "ef"):
+        pair.linked(names)
+    pair.settle_and_part()
+    poke(pair.mount / "a", 5, b"changed")
+    pair.shell_before("_send_names", "rm c e; mv a c; mv b e")
+    pair.check()
+
+
+def test_a_name_that_waits_for_the_next_round_does_not_prove_the_log_wrong(tmp_path: Path) -> None:
+    """In the frozen round the target's `a` still has the name `c`, because the names of the new `c` are not known."""
+    pair = HookedPair(tmp_path, lines="logresync.LogResync.has_little = lambda _: True")
+    with pair:
+        pair.linked("cba")
+        pair.linked("pqr")
+        pair.settle_and_part()
+        (pair.mount / "r").rename(pair.mount / "c")
+        poke(pair.mount / "a", 5, b"changed")
+        pair.check()
+
+
+# ---- the frozen round ----
+
+LITTLE_WHILE_FROZEN = """
+def paced(self, size, original=logresync.LogResync._paced):
+    if self._frozen_at is not None and size > 65536:
+        raise ValueError("much is sent while changes are frozen")
+    original(self, size)
+
+logresync.LogResync._paced = paced
+logresync._QUICK_S = 60
+"""
+
+
+@pytest.mark.parametrize("what", ["file", "folder", "linked file"])
+def test_what_was_moved_is_not_sent_while_changes_are_frozen(tmp_path: Path, what: str) -> None:
+    """One mark may stand for terabytes. Each frozen round would time out."""
+    pair = HookedPair(tmp_path, lines=LITTLE_WHILE_FROZEN)
+    with pair:
+        pair.fail_back()
+        (pair.mount / "folder").mkdir()
+        (pair.mount / "folder/file").write_bytes(os.urandom(SIZE))
+        if what == "linked file":
+            for name in "ab":
+                os.link(pair.mount / "folder/file", pair.mount / name)
+        pair.await_acks()
+        pair.part()
+        pair.settle_and_part()
+        if what == "linked file":
+            poke(pair.mount / "a", 0, os.urandom(SIZE))
+        (pair.mount / ("folder" if what == "folder" else "folder/file")).rename(pair.mount / "moved")
+        pair.check()
+
+
+def test_a_frozen_round_without_contents_ends_in_time(tmp_path: Path) -> None:
+    pair = HookedPair(tmp_path, freeze_s=3.0, lines="logresync.LogResync.has_little = lambda _: True")
+    with pair:
+        (pair.mount / "folder").mkdir()
+        pair.before("_send_path", "time.sleep(3.1)")
+        with pytest.raises(AssertionError, match="its last round took longer than 3 s"):
+            pair.fail_back()
+
+
+# ---- whom an error blames ----
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+def test_a_folder_that_the_target_lacks_is_sent(pair: HookedPair, is_file: bool) -> None:
+    """The log is wrong. The resync must not fail at the same file each time."""
+    (pair.mount / "sub").mkdir()
+    (pair.mount / "sub/old").write_text("old")
+    pair.settle_and_part()
+    (pair.mount / "sub/new").write_text("new")
+    shutil.rmtree(pair.copy / "sub")
+    if is_file:
+        (pair.copy / "sub").touch()
+    pair.check()
+
+
+@pytest.mark.parametrize("make", ["mkfifo", "mkdir"])
+def test_something_else_takes_the_place_of_a_small_file(pair: HookedPair, make: str) -> None:
+    (pair.mount / "file").write_text("small")
+    pair.shell_before("send_whole", f"rm file; {make} file")
+    pair.check()
+
+
+def test_an_extended_attribute_goes_while_it_is_read(pair: HookedPair) -> None:
+    (pair.mount / "file").touch()
+    os.setxattr(pair.mount / "file", "user.color", b"blue")
+    pair.before("getxattr", f"os.removexattr({str(pair.mount / 'file')!r}, 'user.color')")
+    pair.check()
+
+
+def test_a_file_takes_the_place_of_a_folder_that_is_being_compared(pair: HookedPair) -> None:
+    (pair.mount / "sub").mkdir()
+    (pair.mount / "sub/file").touch()
+    pair.settle_and_part()
+    pair.shell_before("stat", "rm -r sub; touch sub")
+    script = (pair.scripts / "stat").rename(pair.scripts / "later")
+    pair.before("_send_names", f"os.rename({str(script)!r}, {str(pair.scripts / 'stat')!r})")
+    pair.check(marking(pair.copy / "sub", ExtentKind.NAMES))
+
+
+def test_a_folder_whose_path_cannot_be_found_ends_only_the_resync(pair: HookedPair) -> None:
+    """That happens if it is moved just then."""
+    pair.linked("ab")
+    pair.before("last_seen_path", "raise inodepaths.Unfindable('it is being moved')")
+    with pytest.raises(AssertionError, match="Everything is compared"):
+        pair.fail_back()
+
+
+def test_a_journal_that_cannot_be_written_is_named(tmp_path: Path) -> None:
+    lines = "logresync._FEW_EXTENTS = logresync._SYNC_BYTES = -1\n"
+    lines += "logresync.LogKeeper.await_tally = lambda *_: None"
+    pair = HookedPair(tmp_path, lines=lines)
+    with pair:
+        pair.linked("a")
+        pair.before("_forget_sent", "os.dup2(os.open('/dev/full', os.O_WRONLY), args[0]._keeper._file._fd)")
+        with pytest.raises(AssertionError, match="the activity log cannot be written"):
+            pair.fail_back()
