@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import uvicorn
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
@@ -47,13 +47,14 @@ class ClientLimits:
     """What strangers may take where anybody can connect."""
 
     connections: int = 64
-    """When one more comes, another is closed, if possible one that waits for no answer: the oldest of the address (or
-    local user) that has the most connections. So a stranger who holds connections open keeps nobody out."""
+    """When one more comes, another is closed: the oldest of the address (or local user) that has the most connections.
+    One that waits for an answer is spared, unless its address has over a quarter of all connections. So a stranger who
+    holds connections open keeps nobody out."""
     patience_s: float = 3.0
     """For a whole connection, answer included."""
     waits_for_answers: bool = False
     """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
-    may send no request."""
+    may send no request. Without this a connection gets one answer: else a stranger could order thousands at once."""
 
 
 _ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, waits_for_answers=True)
@@ -122,8 +123,8 @@ class HttpServer:
 
 
 def _is_no_cut(record: logging.LogRecord) -> bool:
-    """uvicorn logs a request that `stop` cuts as if the application had failed."""
-    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
+    """uvicorn logs a request that `stop` or its client cuts as if the application had failed."""
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError | ClientDisconnect))
 
 
 class _Connection(H11Protocol):
@@ -156,9 +157,22 @@ class _Connection(H11Protocol):
             return
         self._end = self.loop.call_later(self._limits.patience_s, self._judge)
         if len(self.connections) > self._limits.connections:
-            others = [each for each in self.connections if isinstance(each, _Connection) and each is not self]
-            crowd = Counter(each.caller for each in others)
-            min(others, key=lambda each: (each.is_answering, -crowd[each.caller], each.began_s)).transport.abort()
+            self._make_room(self._limits.connections // 4)
+
+    def _make_room(self, fair_share: int) -> None:
+        others = [each for each in self.connections if isinstance(each, _Connection) and each is not self]
+        crowd = Counter(each.caller for each in others)
+
+        def worth(each: _Connection) -> tuple[bool, int, float]:
+            is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= fair_share
+            return is_spared, -crowd[each.caller], each.began_s
+
+        min(others, key=worth).transport.abort()
+
+    def handle_events(self) -> None:
+        super().handle_events()
+        if self._limits is not None and not self._limits.waits_for_answers and self.cycle is not None:
+            self.cycle.keep_alive = False
 
     def _judge(self) -> None:
         assert self._limits is not None

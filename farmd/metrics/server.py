@@ -30,6 +30,8 @@ class _Scrape(Collector):
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self._metrics = list(registry.collect())
+        self.encoded: dict[str, bytes] = {}
+        """By media type. Strangers may ask a hundred times a second, on the daemon's own loop."""
 
     def collect(self) -> Iterable[Metric]:
         return self._metrics
@@ -47,7 +49,7 @@ class MetricsServer:
         self.port: int = self._socket.getsockname()[1]
         app = Starlette(
             routes=[Route("/metrics", self._scrape)],
-            middleware=[Middleware(GZipMiddleware)],
+            middleware=[Middleware(GZipMiddleware, compresslevel=1)],
             exception_handlers={404: _not_found},
         )
         app.router.redirect_slashes = False
@@ -64,7 +66,10 @@ class MetricsServer:
 
     async def _scrape(self, request: Request) -> Response:
         encode, kind = choose_encoder(request.headers.get("accept", ""))
-        return Response(encode(await self._metrics.get()), media_type=kind)
+        scrape = await self._metrics.get()
+        if kind not in scrape.encoded:
+            scrape.encoded[kind] = encode(scrape)
+        return Response(scrape.encoded[kind], media_type=kind)
 
 
 def _not_found(_: Request, __: Exception) -> Response:

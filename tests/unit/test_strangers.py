@@ -7,20 +7,26 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from ipaddress import IPv4Address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
 from starlette.types import Message
 
 from farmd.access import accounts, authenticator, passes, secrets
 from farmd.access.authenticator import Authenticator
 from farmd.access.tries import FREE, LoginTries
 from farmd.base.errors import BadRequest, NotPermitted
-from farmd.base.httpd import ClientLimits
+from farmd.base.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.keyring import KeyRing
 from farmd.daemon import api, moduleapi
 from farmd.daemon.admission import ClusterAdmission
@@ -220,3 +226,68 @@ def test_another_nodes_garbage_is_no_list_of_accounts(change: dict[str, Any]) ->
     assert accounts.parse(json.dumps([good]))
     with pytest.raises(BadRequest, match="cannot be read"):
         accounts.parse(json.dumps([good | change]))
+
+
+@asynccontextmanager
+async def slow_site(limits: ClientLimits) -> AsyncIterator[int]:
+    """The port of a server that reads each request's body. It never answers `/never`."""
+
+    async def page(request: Request) -> Response:
+        await request.body()
+        if request.url.path == "/never":
+            await asyncio.Event().wait()
+        return Response("page")
+
+    with listening_at(IPv4Address("127.0.0.1"), 0, "a test") as listener:
+        server = HttpServer(Starlette(routes=[Route("/{any}", page, methods=["GET", "POST"])]), listener, limits)
+        await server.start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            await server.stop(0)
+
+
+def test_a_stranger_cannot_order_many_answers_on_one_connection() -> None:
+    async def check() -> bytes:
+        async with slow_site(ClientLimits()) as port:
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n" * 20)
+            answers = await reader.read()
+            writer.close()
+            return answers
+
+    assert asyncio.run(check()).count(b"HTTP/1.1 200") == 1
+
+
+@pytest.mark.parametrize(
+    ("asked", "addresses"),
+    [
+        (b"GET /never HTTP/1.1\r\nHost: n\r\n\r\n", 1),
+        (b"POST /page HTTP/1.1\r\nHost: n\r\nContent-Length: 9\r\n\r\n", 7),
+    ],
+)
+def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
+    caplog: pytest.LogCaptureFixture, asked: bytes, addresses: int
+) -> None:
+    async def check() -> bytes:
+        async with slow_site(ClientLimits(connections=16, patience_s=60, waits_for_answers=True)) as port:
+            held = []
+
+            async def attack(count: int) -> None:
+                for number in range(count):
+                    source = (f"127.0.0.{2 + number % addresses}", 0)
+                    held.append((await asyncio.open_connection("127.0.0.1", port, local_addr=source))[1])
+                    held[-1].write(asked)
+                    await asyncio.sleep(0.01)
+
+            await attack(20)
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            await attack(5)
+            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n")
+            answer = await reader.readline()
+            for one in (writer, *held):
+                one.close()
+            return answer
+
+    assert asyncio.run(check()).startswith(b"HTTP/1.1 200")
+    assert not [one for one in caplog.records if one.levelname == "ERROR"]
