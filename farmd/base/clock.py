@@ -7,6 +7,8 @@ import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from farmd.base.errors import KernelError
+
 
 def boot_ns() -> int:
     """CLOCK_BOOTTIME in nanoseconds: monotonic, and it goes on during a suspend."""
@@ -18,7 +20,14 @@ def suspended_ns() -> int:
     return boot_ns() - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
 
 
-def namespace_offset_s() -> int:
+def refuse_time_namespace() -> None:
+    """Raises KernelError if a lease would end at another time here than the filter thinks."""
+    if offset_s := _namespace_offset_s():
+        cause = f"CLOCK_BOOTTIME is {offset_s} s off here, so leases would end at another time than the filter thinks"
+        raise KernelError("this time namespace", cause, "Start farmd outside of it (see time_namespaces(7))")
+
+
+def _namespace_offset_s() -> int:
     """By how many seconds CLOCK_BOOTTIME here differs from the kernel's own, which BPF programs read."""
     try:
         lines = [line.split() for line in Path("/proc/self/timens_offsets").read_text().splitlines()]

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import os
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -22,6 +21,7 @@ from typing import Any
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import reason
+from farmd.base.log import log
 from farmd.base.patience import PatientWriter
 from farmd.daemon.order import told_by
 from farmd.model.answers import EventData
@@ -32,8 +32,6 @@ _CURRENT = "events.jsonl"
 _PREVIOUS = "events.1.jsonl"
 _LAST_S = 5.0
 """How long farmd waits for a slow disk when it ends."""
-
-_log = logging.getLogger(__name__)
 
 
 class EventLog:
@@ -152,7 +150,7 @@ class EventLog:
                 self._stored_id = event["id"]
         except OSError as error:
             if not self._lost:
-                _log.error("event log %s: %s; events are kept in memory only", self._path, reason(error))
+                log("farmd", "events.unwritten", f"{self._path}: {reason(error)}; events are kept in memory only")
             self._lost = True
             self._close_file()
         else:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from farmd import __version__
 from farmd.access.authenticator import Authenticator
-from farmd.base.clock import namespace_offset_s
+from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
 from farmd.base.log import log
 from farmd.base.places import DEFAULT_CONFIG
@@ -121,9 +121,8 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     newest, told = _load(arguments)
     config = newest.config
-    if config.filters and (offset_s := namespace_offset_s()):
-        cause = f"CLOCK_BOOTTIME is {offset_s} s off here, so leases would end at another time than the filter thinks"
-        raise KernelError("this time namespace", cause, "Start farmd outside of it (see time_namespaces(7))")
+    if config.filters:
+        refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
     daemon = _daemon(arguments, config.server, nodes)
     if told:

@@ -173,11 +173,12 @@ def test_farmd_goes_on_when_no_process_can_be_started(tmp_path: Path) -> None:
         assert kinds.count("engine.failed") == 1, kinds  # Two starts failed, for the same reason.
 
 
-def test_farmd_refuses_a_time_namespace_where_leases_would_end_too_late(tmp_path: Path) -> None:
+@pytest.mark.parametrize("program", ["farmd.daemon", "farmd.cluster.engine.process"])
+def test_farmd_refuses_a_time_namespace_where_leases_would_end_too_late(tmp_path: Path, program: str) -> None:
     config = write_farm(tmp_path, interface="eth0")
     config.write_text(config.read_text().replace('delivery = "external"\n', ""))
     unshare = ["unshare", "--time", "--boottime", "3600", "--fork", "--kill-child"]
-    command = [*unshare, sys.executable, "-P", "-m", "farmd.daemon", "--config", str(config)]
+    command = [*unshare, sys.executable, "-P", "-m", program, "--config", str(config)]
     with Namespace() as namespace:
         done = namespace.run(subprocess.run, command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 1

@@ -307,3 +307,10 @@ def test_who_sends_old_datagrams_that_are_forged_gets_no_answer() -> None:
     for _ in range(200):
         opened(b, a.seal(Fetch())[0])
     assert b.open(old[:-1] + bytes([old[-1] ^ 1]), 5 * SECOND) == Dropped(DropReason.DUPLICATE)
+
+
+def test_a_restored_server_that_uses_its_nonces_again_gives_no_key_stream_away() -> None:
+    """With plain GCM two bodies under one nonce differ exactly as their texts do, and a listener can forge others."""
+    one, other = (channel(A, 11)._seal(Frame.MESSAGE, text) for text in (bytes(32), bytes(31) + b"x"))
+    assert one[: HEADER.size] == other[: HEADER.size]
+    assert one[HEADER.size : HEADER.size + 31] != other[HEADER.size : HEADER.size + 31]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import hashlib
 
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 
 STEP_BYTES = 3
 _AHEAD, _AHEAD_OF_ALL = 32, 256
@@ -18,7 +18,7 @@ class SenderCipher:
     """The keys of one sender's one incarnation."""
 
     def __init__(self, keys: bytes) -> None:
-        self.aead = AESGCM(keys[:32])
+        self.aead = AESGCMSIV(keys[:32])
         self._steps = keys[32:]
         self.seq = 0
         """The highest number that was received under these keys. Pieces count only when all of them have come."""

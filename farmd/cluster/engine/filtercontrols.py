@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
-from farmd.base.clock import boot_ns
+from farmd.base.clock import boot_ns, refuse_time_namespace
 from farmd.config.farmconfig import FarmConfig
 from farmd.model.buckets import PlaneOf, plane_of
 from farmd.model.planes import CLOSED, Planes
@@ -50,6 +50,7 @@ class FilterControls:
         from farmd.filter.routes import KernelRoutes
         from farmd.filter.syns import KernelSyns
 
+        refuse_time_namespace()
         pin_dir = waiting.newest(config.pin_dir)
         return cls(
             planes=planes.KernelPlanes(pin_dir),

@@ -8,9 +8,9 @@ Header, 28 bytes, authenticated as associated data, big-endian:
 
     magic and version 4 | key id 1 | frame 1 | sender 2 | cluster id 4 | boot id 8 | sequence number 8
 
-The rest is AES-256-GCM under a key that HKDF-SHA256 derives for this sender and this incarnation, with 4 zero bytes and
-the sequence number as nonce: it never repeats, because an incarnation counts up and a new one has a new key. No disk,
-no clock and no random nonce is needed.
+The rest is AES-256-GCM-SIV under a key that HKDF-SHA256 derives for this sender and this incarnation, with 4 zero bytes
+and the sequence number as nonce. An incarnation counts up, and a new one has a new key. So no disk, no clock and no
+random nonce is needed.
 
 A sequence number must be above the last one of the same incarnation, so a copy of a datagram (from a second network, or
 from an attacker) is dropped. By how much it is above can be told only with the key. So in a flood the kernel picks out
@@ -22,8 +22,9 @@ A long message travels in *pieces*, because anybody can fill the memory in which
 have the message's sequence number. Each has its own number (from 1) and the count of pieces behind the header, and its
 own number instead of the nonce's 4 zero bytes.
 
-A server that is restored from a snapshot with its memory repeats old sequence numbers. A peer that notices this tells
-it so, once a second. The restored engine ends, and the next one is a new incarnation.
+A server that is restored from a snapshot with its memory repeats old sequence numbers. With plain GCM a listener could
+then forge messages; with GCM-SIV it only sees whether two messages are equal. A peer that notices the old numbers tells
+the server so, once a second. The restored engine ends, and the next one is a new incarnation.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ from farmd.cluster.protocol.messages import ClusterMessage, decode, encode
 from farmd.config.keyring import KeyRing
 from farmd.model.nodes import BootId, NodeId
 
-MAGIC = b"FMD\x01"
+MAGIC = b"FMD\x02"
 HEADER = struct.Struct(">4sBBHIQQ")
 TAG_BYTES = 16
 MAX_DATAGRAM = 65_507
