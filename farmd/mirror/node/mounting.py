@@ -109,7 +109,7 @@ class Mounting:
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 logs_unsynced=bool(log.get("logs_unsynced")),
-                synced=self._tell_synced if log.get("has_tally") else None,  # An agent of 2eff607d has none.
+                synced=self._tell_synced if log.get("has_tally") else None,
             )
         except BaseException:
             fs.unmount(force=True)
