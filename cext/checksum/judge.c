@@ -133,7 +133,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 			return 0;
 		}
 	}
-	// Only a name that could be read may speak for the other names of its file.
+	// Noted only now that the file could be read: judge() does not compare the further names of a noted file.
 	if (wanted->links > 1 && links_note(target, listing, wanted, mine->local.inode))
 		return -1;
 	verdict->with_xattrs = !same_xattrs || !trusted;

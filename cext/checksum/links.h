@@ -17,7 +17,7 @@ struct link_name {
 	struct link_path *alike; // in a comparison: names without a difference so far
 	int reported;		 // a difference was reported for some name of this inode
 	struct file_job *job;	 // compares the inode's contents at this moment; may be NULL
-	int may_differ;		 // the last such job has not ended well
+	int may_differ;		 // the last such job found the file changed or unreadable
 };
 
 struct links {

@@ -120,8 +120,8 @@ static int act(struct target *target, struct listing *listing, const struct entr
 }
 
 // If one name of an inode differs, reports all of them: a later run over the reported names needs all of them to
-// restore the hard links. Other contents of a regular file do not count here: job_finish() reports them for the first
-// name only, and a write through that name mends all names.
+// restore the hard links. Differing contents of a regular file do not count here: job_finish() reports them for the
+// first name only, and a write through that name mends all names.
 static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,
 			     int differs)
 {

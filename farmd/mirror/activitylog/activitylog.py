@@ -312,7 +312,7 @@ class ActivityLog:
         return len(self._hot) > self._bounds.hot * 3 // 4
 
     def has_little(self, extents: int, blocks: int) -> bool:
-        """At most `extents` extents and `blocks` blocks of files differ, and nothing else must be compared."""
+        """At most `extents` extents and `blocks` blocks of files differ, and no extent is suspect, WHOLE or NAME."""
         if self._suspect or len(self._fine) > extents:
             return False
         if any(extent.kind in (ExtentKind.WHOLE, ExtentKind.NAME) for extent in self._fine):

@@ -53,9 +53,9 @@ class JournalFile:
 
     def begin(self, bitmap: Bitmap) -> bool:
         """Begin a new edition with a dump of `bitmap`. False: it is too large, and nothing was written."""
-        # The other half may hold blocks of a dump that a crash has torn. With the same number, a reader would take them
-        # for blocks of this edition. That number is lost if the first block is, so the step is random. It is odd, to
-        # change the half.
+        # The other half may hold blocks of a dump that a crash has torn. If this edition got that dump's number, a
+        # reader would take those blocks for part of this edition. That number may be unreadable, so the new number
+        # rises by a random step. The step is odd, because the edition must go into the other half.
         edition = self._position.edition + 1 + 2 * secrets.randbits(_STEP_BITS)
         return self._write(*journal.begin(self._mirror, edition, bitmap), _HALF_BLOCKS // 2)
 
@@ -82,8 +82,8 @@ class JournalFile:
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
     """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
 
-    A damaged file is replaced, because editions begin at 0 again. If the file were kept, a reader could take one of its
-    old editions for the newest.
+    A damaged file is replaced, because its editions are counted from 0 again. If the file were kept, a reader could
+    take one of its old editions for the newest.
     """
     with ExitStack() as opened:
         file = opened.enter_context(closing(JournalFile(path, mirror)))

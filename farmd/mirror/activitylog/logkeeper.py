@@ -168,7 +168,7 @@ class LogKeeper:
 
     @contextmanager
     def forgetting(self) -> Iterator[ActivityLog]:
-        """`changing`, after both disks were synced. Raises KernelError, and calls `failed`, if the journal fails."""
+        """Like `changing`, but if the journal cannot be written, call `failed` and raise KernelError."""
         try:
             with self.changing() as log:
                 yield log

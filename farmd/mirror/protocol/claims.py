@@ -193,7 +193,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
         # The administrator has named this node's files as the first content, whatever they are.
         state.begin_generation(now_ns, claim, Cause.FIRST, consistent=True)
     elif claim.forced:
-        # The administrator has decided that this copy counts. That holds even if this node is no longer being promoted.
+        # This copy counts, whatever this node's role is now: the administrator said so, or the peer has no copy.
         state.begin_generation(now_ns, claim, Cause.FORCED)
     # Otherwise this node restarted, or the answer came too late. Nothing was written under the new generation, so the
     # claim stays open until this node is promoted. Beginning the generation now would be unsafe: 1. the administrator

@@ -41,7 +41,10 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
-    """How this node's copy relates to the peer's. A copy that is not consistent is behind: it has nothing to lose."""
+    """How this node's copy relates to the peer's.
+
+    A copy that is not consistent is behind a consistent copy, even if it has the newer generation.
+    """
     if not theirs.consistent and mine.consistent:
         return Relation.AHEAD
     if not mine.consistent and theirs.consistent:

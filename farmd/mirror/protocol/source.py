@@ -122,7 +122,7 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
         # A claim of this node was granted meanwhile, so its data has a new generation.
         state.send(Done(state.record.generation, state.record.history))
         return
-    is_resynced = state.record.peer_stale  # else the peer had all data, and only learnt a new generation
+    is_resynced = state.record.peer_stale  # else the peer was in sync already, and only confirms that
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:

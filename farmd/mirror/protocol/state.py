@@ -47,7 +47,7 @@ class MirrorSettings:
     answer_ns: int = 10 * _S
     """The node disconnects the peer if an expected message has not come after this time."""
     step_down_ns: int = 30 * _S
-    """If neither the peer nor the arbiter answers for this long, a primary steps down, and suspended I/O fails."""
+    """If I/O is suspended for this long, the primary steps down, and the suspended operations fail."""
     wall_offset_ns: int = 0
     """CLOCK_REALTIME minus CLOCK_BOOTTIME, for the dates in the history. Only people read them."""
     by_operator: bool = False
@@ -186,7 +186,7 @@ class MirrorState:
     peer_due_ns: int = FAR_NS
     """When to disconnect the peer, if its next message has not come."""
     step_down_at_ns: int = FAR_NS
-    """When a primary steps down, if neither the peer nor the arbiter has answered."""
+    """When a primary with suspended I/O steps down, unless the arbiter answers or a resync ends before that."""
 
     @property
     def is_primary(self) -> bool:

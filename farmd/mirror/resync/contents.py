@@ -87,7 +87,7 @@ class FileSender:
         `whole`: the target makes the file anew if it lacks it, or if its file has more names. So the ranges must cover
         the file, and its other names must follow. Otherwise the target reports the file as missing.
 
-        Nothing is sent if the file has left `path`. The data path has reported that, so the next round sends the file.
+        Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
         """
         with beneath.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
             if fd is None or not stat.S_ISREG(os.fstat(fd).st_mode):
@@ -161,7 +161,7 @@ class FileSender:
 
 
 def _for_reading(file: int) -> handles.OpenFd[int]:
-    """Open the file of an O_PATH descriptor. Its path may lead to something else by now, such as a FIFO."""
+    """Open the file of an O_PATH descriptor. Not by its path: that may lead to something else now, such as a FIFO."""
     return handles.scoped(os.open(handles.through(file), os.O_RDONLY | os.O_CLOEXEC))
 
 

@@ -146,9 +146,9 @@ class FrameSocket:
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
-        """Changes are frozen, and may be for so long. None: they go on, and there is no limit.
+        """Limit how long changes stay frozen: after `seconds` from now, `send` raises TimedOut. None: no limit.
 
-        After that time no frame is sent. The peer counts as lost if one read or write takes that long.
+        A read or write that waits for `seconds` raises PeerError.
         """
         self._end_s = None if seconds is None else time.monotonic() + seconds
         self._sock.settimeout(seconds)

@@ -23,9 +23,9 @@ from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 
 _QUICK_S = 0.25
-"""If a round takes less than this many seconds, the last one follows."""
+"""If a round takes less than this many seconds and leaves nothing, the last round follows."""
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
-"""If no more than this differs, the resync freezes changes at once and makes its last round."""
+"""The resync skips to its last round only if no more than this differs: see `ActivityLog.has_little`."""
 _SYNC_BYTES = 512 << 20
 """If a round sent more than this and left nothing, both disks are synced: no later resync need send it again."""
 

@@ -29,7 +29,7 @@ _MOST_MISSING = 100
 _MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
 _MOST_PATH_CHARS = 200
 _NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.SMALL, Op.LINK})
-"""Frames that make a name. If the directory for it is missing, the target reports that directory instead."""
+"""Frames that make a name. If the target lacks the name's directory, it skips the frame and reports the directory."""
 
 
 class LogResyncTarget:

@@ -59,7 +59,8 @@ class RoundSender:
     """Sends one batch.
 
     The target may lack a file although the log says that the target has it. If changes are `frozen`, this proves the
-    log wrong. Otherwise the file may just have changed, and the next round sends it.
+    log wrong, unless the round has skipped a file with unknown names. Otherwise the file may just have changed, and the
+    next round sends it.
     """
 
     def __init__(
@@ -135,7 +136,8 @@ class RoundSender:
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
-        if self._frozen and not self.left.unknown_names:  # A path that was skipped may still be a name of this file.
+        # If the round has skipped a path, the target's file may still have that name, and so another link count.
+        if self._frozen and not self.left.unknown_names:
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
