@@ -198,7 +198,10 @@ def thaw(session: Session, node: HostArgument, name: NameOption = "lab") -> None
 
 @verb()
 def start(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
-    """Start a node's farmd (and nginx) again, also after `farmctl leave`."""
+    """Start a node's farmd (and nginx) again.
+
+    That also brings a node back after `farmctl leave`.
+    """
     _lab(name).start(node)
     _done(session, name, "start", f"farmd on {node} is started")
 

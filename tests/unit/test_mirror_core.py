@@ -26,6 +26,7 @@ from farmd.mirror.protocol.commands import (
     Disconnect,
     Flush,
     LogUnsynced,
+    MarkEverything,
     MayForget,
     OrderDone,
     OrderRefused,
@@ -798,8 +799,9 @@ def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
     node.handle(0, PeerConnected(1))
     for message in (replace(PEER, primary=True), BecomeTarget(G1, Plan.LOG, G1), Done(G1, PEER.history)):
         node.handle(0, PeerSaid(1, message))
-    for event in (Flushed(1), CopyTouched("/srv/db"), PeerLost(1)):
-        node.handle(0, event)
+    node.handle(0, Flushed(1))  # This clears the activity log, maybe after the agent has marked everything there.
+    assert MarkEverything() in node.handle(0, CopyTouched("/srv/db"))
+    node.handle(0, PeerLost(1))
 
     for each in (node, _node(node.record)):  # the second: after a restart
         assert "uncovered" in each.status().why

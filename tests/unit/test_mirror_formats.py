@@ -6,8 +6,6 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
-import zlib
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -84,15 +82,6 @@ def test_a_record_that_is_nowhere_whole_is_an_error_and_nothing_is_nothing() -> 
     assert decode_slots(bytes(2 * SLOT_BYTES)) is None
     with pytest.raises(RecordDamaged, match="checksum"):
         decode_slots(bytes(slot) + bytes(SLOT_BYTES))
-
-
-def test_a_record_of_a_release_without_a_tally_is_read() -> None:
-    record = MirrorRecord(MIRROR, NodeId(1), Generation(1, 1), tally=0x0707070707070707)
-    slot = encode_slot(record, 1)
-    old = bytearray(slot[: slot.index(b"\7" * 8)])
-    old[10] -= 8  # the bytes of its body
-
-    assert decode_slots(bytes(old) + zlib.crc32(old).to_bytes(4, "little")) == (replace(record, tally=0), 1)
 
 
 def test_the_largest_record_fits_in_a_slot() -> None:

@@ -161,7 +161,9 @@ class MirrorCore:
         if now_ns >= state.claim_at_ns:
             claims.ask_arbiter(state, now_ns)
         if now_ns >= state.step_down_at_ns and state.io_suspended:
-            claims.step_down(state, f"neither {state.peer_name} nor the arbiter answered")
+            away = state.session is None
+            late = f"the arbiter did not answer, and {state.peer_name} was not in sync again in time"
+            claims.step_down(state, f"neither {state.peer_name} nor the arbiter answered" if away else late)
         if now_ns >= state.peer_due_ns and state.session is not None:
             state.peer_due_ns = FAR_NS
             state.out.append(Disconnect(state.session, "the peer did not answer in time"))

@@ -25,7 +25,6 @@ _HEAD = struct.Struct("<8sHHxxxxQ16sBB")
 _GENERATION = struct.Struct("<QQ")
 _ENTRY = struct.Struct("<QQBqB")
 _TALLY = struct.Struct("<Q")
-"""The end of the body. The records of older releases lack it."""
 _CRC = struct.Struct("<I")
 _CONSISTENT, _WAS_PRIMARY, _PEER_STALE, _HAS_CLAIM, _FORCED, _ALONE = (1 << bit for bit in range(6))
 """The bits of `flags`."""
@@ -150,7 +149,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         claim=claim,
         bases=frozenset(bases),
         history=history,
-        tally=_TALLY.unpack_from(slot, rest)[0] if rest < end else 0,
+        tally=_TALLY.unpack_from(slot, rest)[0],
     )
     return record, counter
 

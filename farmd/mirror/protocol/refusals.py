@@ -171,7 +171,8 @@ def not_handed_over(state: MirrorState) -> Refused:
 
 def split(state: MirrorState, order: str) -> Refused:
     """Both copies have writes that the other does not know."""
-    theirs = state.peer_hello.history if state.peer_hello else ()
+    hello = state.peer_hello or state.earlier_hello
+    theirs = hello.history if hello else ()
     return Refused(
         order,
         f"split brain: this node has {listed(state.record.history)}; {state.peer_name} has {listed(theirs)}",

@@ -107,7 +107,8 @@ def _why_primary(state: MirrorState) -> str:
     if state.peer_sync is PeerSync.SYNCED:
         return f"in sync with {peer}"
     if state.io_suspended:
-        return f"{peer} is lost and the arbiter has not answered; operations wait"
+        lost = "is lost" if state.session is None else "is not in sync"
+        return f"{peer} {lost} and the arbiter has not answered; operations wait"
     if state.peer_sync is PeerSync.NONE and (cause := why_no_resync(state)):
         return cause
     if state.peer_sync is PeerSync.NONE:

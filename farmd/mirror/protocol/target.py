@@ -5,7 +5,14 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims
 from farmd.mirror.protocol.arbiter import ClaimReason
-from farmd.mirror.protocol.commands import ClearActivityLog, Disconnect, MirrorEventType, StartReceiving, StopReceiving
+from farmd.mirror.protocol.commands import (
+    ClearActivityLog,
+    Disconnect,
+    MarkEverything,
+    MirrorEventType,
+    StartReceiving,
+    StopReceiving,
+)
 from farmd.mirror.protocol.events import CopyIsIntact
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.orders import Promote
@@ -111,6 +118,7 @@ def on_touched(state: MirrorState, path: str) -> None:
     if state.is_primary:
         claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
     elif state.phase is MirrorPhase.SECONDARY:
+        state.out.append(MarkEverything())  # A resync that has just ended may have cleared the agent's own mark.
         state.persist(consistent=False)
         on_lost(state)
     if state.session is not None:
