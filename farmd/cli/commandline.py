@@ -52,7 +52,7 @@ _FAMILIES = {
     "backup": ("backup", "restore"),
     "status": ("status",),
     "module": ("module",),
-    "moduledrill": ("drill",),
+    "drill": ("drill",),
     "drain": ("drain", "ready", "leave", "reload"),
     "weight": ("weight",),
     "explain": ("explain",),

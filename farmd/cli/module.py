@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from farmd.base.errors import BadRequest, FarmError, TimedOut
-from farmd.cli.moduledrill import drill
 from farmd.cli.modulefiles import PROMOTION_S, add, check, remove
 from farmd.cli.modulewriting import convert, edit, new, package, undo
 from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
@@ -337,7 +336,7 @@ def log(
 
 module = family(
     "Applications that farmd starts, watches and restarts.",
-    *(show, start, stop, restart, stopstart, forcestop, pause, resume, boot, swap, prim, drill),
+    *(show, start, stop, restart, stopstart, forcestop, pause, resume, boot, swap, prim),
     *(state, waitstate, why, log, output, logs),
     *(add, new, edit, undo, check, convert, package, remove),
     list_modules,

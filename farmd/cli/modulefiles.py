@@ -146,7 +146,7 @@ def add(
         text = f"module {name} is added: see `farmctl module show {name}`"
         begins = bool(wanted.other) and _takes_orders(config)
         if begins:
-            text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl module drill {name} --standby"
+            text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
         if not begins and load_any(config.absolute().parent / MODULES / name).pair is not None:
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")

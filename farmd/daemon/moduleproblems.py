@@ -62,7 +62,7 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
             step = f"Wait while it starts: {log} shows what it does, and a restart would begin that anew"
         yield _problem(module, severity, text, step, "look")
     elif "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
-        step = f"Mend that, then run `farmctl module drill {name} --standby`"
+        step = f"Mend that, then run `farmctl drill {name} --standby`"
         yield _problem(module, "warning", f"module {module['trial']['text']}", step)
     elif module["serving"] and (bad := next((c["text"] for c in module["checks"] if c["state"] == "down"), "")):
         text = f"module {name} has clients, but {bad}"

@@ -342,14 +342,14 @@ def _swap(lab: Lab, node: str) -> None:
 
 def _drill(lab: Lab, node: str) -> None:
     """It goes to the other node and back, and a person reads how long clients had to wait."""
-    said = must(lab, node, "farmctl", "module", "drill", "db", "--yes")
+    said = must(lab, node, "farmctl", "drill", "db", "--yes")
     assert "clients waited" in said, said
     sys.stderr.write(said)
 
 
 def _trial(lab: Lab, node: str) -> None:
     """The other node starts it on a clone of its copy. That harms nobody, and leaves nothing."""
-    said = must(lab, node, "farmctl", "module", "drill", "db", "--standby")
+    said = must(lab, node, "farmctl", "drill", "db", "--standby")
     assert "3 databases, newest commit 2" in said, said
     left = must(lab, other(node), "sh", "-c", "ls -A /var/lib/postgresql/15 /etc")
     assert "farmd-trial" not in left, left

@@ -76,7 +76,7 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
     in_order(lab, primary(lab))
     with committing_clients(lab, tmp_path) as commits:
         began_ns = time.monotonic_ns()
-        said = database.must(lab, "node3", "farmctl", "--json", "module", "drill", "db", "--yes")
+        said = database.must(lab, "node3", "farmctl", "--json", "drill", "db", "--yes")
         goes_on(lab, commits)
         first_ns, last_ns = commits.pause_ns(began_ns)
     assert max(json.loads(said)["data"]["pauses_ms"]) == pytest.approx((last_ns - first_ns) / 1e6, rel=0.3, abs=300)

@@ -208,7 +208,7 @@ def test_a_compose_file_starts_again_when_one_of_its_containers_ends(lab: Lab, t
 
 
 def test_a_standby_of_mariadb_answers(lab: Lab) -> None:
-    assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "module", "drill", "mariadb", "--standby")
+    assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "drill", "mariadb", "--standby")
 
 
 def test_the_second_server_goes_on_when_the_first_stays_off(lab: Lab, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, PeerError, TimedOut
+from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.cli.module import start, swap
 from farmd.cli.session import Session
@@ -83,6 +84,7 @@ def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: py
         swap(SESSION, "db", 0.02)
 
 
-def test_a_drill_needs_no_word_before_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_drill_has_one_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["drill", "--help"]) == 0
     assert "rehearse a failover" in capsys.readouterr().out
+    assert run(["module", "drill", "--help"]) == ExitCode.USAGE

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module drill`: a module of mode mirror goes to its other node and back, for real, and is timed.
+"""`farmctl drill`: a module of mode mirror goes to its other node and back, for real, and is timed.
 
 With `--standby` it stays where it is, and its other node shows that it could take over.
 """
