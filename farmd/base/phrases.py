@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
@@ -35,6 +36,11 @@ def suggestion(word: str, known: Sequence[str], otherwise: str) -> str:
     """`Did you mean "..."?` if something known is close to `word`, else the sentence `otherwise`."""
     close = get_close_matches(word, known, n=1) or [name for name in known if name.lower() == word.lower()]
     return f'Did you mean "{close[0]}"?' if close else otherwise
+
+
+def in_its_name(node: str, text: str) -> str:
+    """What `node` says of itself, for a text that speaks of all."""
+    return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
 
 
 def last_line(output: bytes) -> str:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import BadRequest, FarmError, TimedOut
+from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
+from farmd.cli.elsewhere import primary_of
 from farmd.cli.modulefiles import PROMOTION_S, add, check, remove
 from farmd.cli.modulewriting import convert, edit, new, package, undo
 from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
@@ -143,7 +144,13 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
     there.
     """
     here = session.client()
-    there = _other_node(session, here.module(module).data) if wait else None
+    try:
+        mine = here.module(module).data
+    except NotFound as error:
+        if primary := primary_of(session, module):
+            raise NotFound(error.subject, error.cause, f"Run `farmctl --node {primary} module swap {module}`") from None
+        raise
+    there = _other_node(session, mine) if wait else None
     if there is None:
         _order(session, module, "swap", "SECOND", wait)
         return

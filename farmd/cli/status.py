@@ -6,10 +6,12 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.phrases import counted
+from farmd.cli.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.errors import Unhealthy
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.session import Session, verb
@@ -18,6 +20,7 @@ from farmd.model.nodes import MemberState, Role
 if TYPE_CHECKING:
     import typer
 
+    from farmd.cli.elsewhere import Said
     from farmd.client import Answer
     from farmd.model.answers import FarmStatus, GroupShare, MemberData, ModuleData
 
@@ -39,6 +42,7 @@ STATE_COLOURS = {
 READINESS_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red"}
 _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 _SHARE_HEADS = ("WEIGHT", "SHARE")
+_MODULE_HEADS = ("MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
 
@@ -78,11 +82,13 @@ def status(
     SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 on a node that is drained, unwell
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
     last heartbeat.
+
+    Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says.
     """
     if watch is not None:
         _watch(session, watch)
-    answer = _wait_until_healthy(session, wait_duration) if wait else session.client().status()
-    _print(session, answer)
+    answer, said = _wait_until_healthy(session, wait_duration) if wait else _look(session)
+    _print(session, answer, said)
     reasons = unhealthy(answer.data)
     if reasons and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
@@ -157,20 +163,25 @@ def _hindered(member: MemberData) -> Iterator[str]:
 
 def modules_table(modules: list[ModuleData], now: str, style: Style) -> str:
     """One line a module: what it does here, since when, and its trouble."""
-    rows = [
-        (
-            one["name"],
-            one["mode"],
-            one["state"],
-            one["readiness"],
-            age(one["since"], now),
-            "yes" if one["serving"] else "no",
-            _trouble_of(one),
-        )
-        for one in modules
-    ]
-    head = ("MODULE", "MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
-    return table(head, rows, style=style, colours=READINESS_COLOURS)
+    rows = [(one["name"], *_cells(one, now)) for one in modules]
+    return table(("MODULE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
+
+
+def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
+    """The modules on this node, and mirror modules on the other nodes."""
+    modules, now = answer.data.get("modules", []), answer.generated_at
+    if not said:
+        return modules_table(modules, now, style) if modules else ""
+    found = [*((one["name"], answer.node, one) for one in modules), *modules_of(answer.data, said)]
+    rows = sorted((name, node, *_cells(one, now)) for name, node, one in found)
+    return table(("MODULE", "NODE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
+
+
+def _cells(one: ModuleData | str, now: str) -> tuple[str, ...]:
+    if isinstance(one, str):
+        return "mirror", "unknown", "", "", "", one
+    clients = "yes" if one["serving"] else "no"
+    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, _trouble_of(one)
 
 
 def _trouble_of(module: ModuleData) -> str:
@@ -204,12 +215,10 @@ def require_started(module: ModuleData) -> None:
         raise FarmError(f"module {name}", trouble, step)
 
 
-def render(answer: Answer[FarmStatus], style: Style) -> str:
+def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -> str:
     """The status as text."""
     status, now = answer.data, answer.generated_at
-    modules = status.get("modules", [])
-    shown = modules_table(modules, now, style) if modules else ""
-    blocks = [_headline(answer, style), _problems(status, style), shown]
+    blocks = [_headline(answer, style), _problems(status, style), _modules(answer, said or {}, style)]
     if status["farm"] and not _is_explained(status):
         blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
@@ -222,7 +231,7 @@ def render(answer: Answer[FarmStatus], style: Style) -> str:
     if mirrors := status.get("mirrors"):
         lines = [(each["name"], each["role"].upper(), each["directory"], each["why"]) for each in mirrors]
         blocks.append(table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines))
-    here = {one["name"] for one in modules}
+    here = {one["name"] for one in status.get("modules", [])} | status.get("pairs", {}).keys()
     drills = [one for one in status.get("drills", []) if one["module"] in here]
     blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in drills]
     return "\n\n".join(block for block in blocks if block)
@@ -352,43 +361,47 @@ def _heard(member: MemberData) -> str:
     return "never" if heard is None else duration(round(heard, 2))
 
 
-def _print(session: Session, answer: Answer[FarmStatus], *, stream: bool = False) -> None:
-    session.show(answer, render(answer, session.style), stream=stream)
+def _look(session: Session) -> tuple[Answer[FarmStatus], Said]:
+    answer = session.client().status()
+    said = ask_pairs(session, answer.data)
+    return replace(answer, data=with_their_problems(answer.node, answer.data, said)), said
+
+
+def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: bool = False) -> None:
+    session.show(answer, render(answer, session.style, said), stream=stream)
 
 
 def _watch(session: Session, every_s: float) -> None:
-    client, style = session.client(), session.style
     while True:
         try:
-            answer = client.status()
+            answer, said = _look(session)
         except (DaemonUnreachable, TimedOut) as error:
             # A daemon that restarts is a thing to watch, not a reason to stop watching.
             note(f"farmctl: {error}")
         else:
             if not session.json:
-                say(_CLEAR_SCREEN if style.colour else "")
-            _print(session, answer, stream=True)
+                say(_CLEAR_SCREEN if session.style.colour else "")
+            _print(session, answer, said, stream=True)
         time.sleep(every_s)
 
 
-def _wait_until_healthy(session: Session, wait_s: float) -> Answer[FarmStatus]:
+def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmStatus], Said]:
     """The first healthy status, or the last one when the time is up; if there was none, the reason for that."""
-    client = session.client()
     deadline = time.monotonic() + wait_s
     told = ""
     while True:
         failure: FarmError | None = None
         try:
-            answer = client.status()
+            answer, said = _look(session)
             text = "; ".join(unhealthy(answer.data))
         except (DaemonUnreachable, TimedOut) as error:
             failure, text = error, f"farmd does not answer yet ({error.cause})"
         if not text:
-            return answer
+            return answer, said
         if time.monotonic() >= deadline:
             if failure is not None:
                 raise failure
-            return answer
+            return answer, said
         if text != told:
             note(f"waiting: {text}")
             told = text

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
-from farmd.console.seen import GONE, Seen, in_its_name
+from farmd.base.phrases import in_its_name
+from farmd.console.seen import GONE, Seen
 from farmd.console.texts import say
 from farmd.model.answers import MirrorData
 

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 
+from farmd.base.phrases import in_its_name
 from farmd.console import storypage
-from farmd.console.seen import Seen, in_its_name
+from farmd.console.seen import Seen
 from farmd.console.texts import say
 from farmd.model.answers import EventData
 

@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
+from farmd.base.phrases import in_its_name
 from farmd.console.board import ServiceKind, Slab, Statement, services, slabs, state_of
 from farmd.console.copies import CopyPair, pairs
-from farmd.console.seen import GONE, Seen, in_its_name
+from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import MemberState, Role

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from urllib.parse import quote
@@ -149,11 +148,6 @@ class Seen:
             for problem in said["problems"]:
                 found.setdefault(problem["text"], (node, problem))
         return sorted(found.values(), key=lambda one: one[1]["severity"] != "error")
-
-
-def in_its_name(node: str, text: str) -> str:
-    """What `node` says of itself, for a page that speaks of all."""
-    return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
 
 
 def share(member: MemberData, group: str) -> GroupShare | None:

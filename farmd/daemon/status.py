@@ -82,6 +82,8 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         status["voter_change"] = change
         if is_overdue(report, now_ns):
             status["problems"].append(change)
+    if pairs := {module.name: list(module.pair.nodes) for module in config.modules if module.pair is not None}:
+        status["pairs"] = pairs
     if config.health is not None:
         status["health"] = _health_url(config.health)
     return status

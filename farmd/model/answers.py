@@ -101,8 +101,7 @@ class ProblemData(TypedDict):
     node: NotRequired[str]
     """The member that the problem is about, if that is not the answering node."""
     order: NotRequired[str]
-    """The order that helps: `resume` or `start` a module, `ready` or `alone` for a node, `confirm`, `third-vote`.
-    `look`: `next_step` only shows more of `module`."""
+    """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`. `look`: `next_step` only shows more."""
     explains_all: NotRequired[bool]
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
 
@@ -346,7 +345,8 @@ class FarmStatus(TypedDict):
     ports: NotRequired[list[ServiceData]]
     """Ports of this node and of the next node that a firewall closes to other servers, and so perhaps to clients."""
     modules: NotRequired[list[ModuleData]]
-    """On the answering node."""
+    """On the answering node. `pairs` has the two nodes of each module of mode mirror, wherever it runs."""
+    pairs: NotRequired[dict[str, list[str]]]
     voter_change: NotRequired[ProblemData]
     """Only while the voters in force are not those of farm.toml. After some seconds it is in `problems`, too."""
     config_hash: NotRequired[str]

@@ -50,6 +50,24 @@ def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:
     Farm(lab).wait("programs on all servers reach it there", all_reach_one)
 
 
+def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: Lab) -> None:
+    def shows(*words: str) -> None:
+        def is_shown() -> bool:
+            said = " ".join(database.must(lab, "node3", "farmctl", "status").split())
+            return all(one in said for one in words)
+
+        Farm(lab).wait(f"node3 shows {words}", is_shown, seconds=60)
+
+    here = primary(lab)
+    there = other(here)
+    shows(f"db {here} mirror PRIM Ready", f"db {there} mirror SECOND Ready")
+    assert f"--node {here} module" in lab.server("node3").run(["farmctl", "module", "swap", "db"]).stderr
+    database.must(lab, there, "farmctl", "module", "stop", "db")
+    shows("NOT HEALTHY", f"db is stopped on {there}, so it would not take over")
+    database.must(lab, there, "farmctl", "module", "start", "db")
+    in_order(lab, here)
+
+
 def test_a_swap_to_a_server_where_it_cannot_start_fails_and_says_why(lab: Lab) -> None:
     here = primary(lab)
     there, unit, swap = other(here), "postgresql@15-main", ["farmctl", "module", "swap", "db", "--wait", "180"]

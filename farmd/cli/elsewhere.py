@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the nodes of mirror modules say of them, so that `farmctl status` shows a database on every server.
+
+farmctl asks them, as the console does. farmd's own status must never wait for another server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import in_its_name
+from farmd.model.nodes import SILENT
+
+if TYPE_CHECKING:
+    from farmd.cli.session import Session
+    from farmd.model.answers import FarmStatus, ModuleData, ProblemData
+
+    Said = Mapping[str, FarmStatus | str]
+    """By node: its status, or why it gave none."""
+
+_ASK_S = 2.0
+
+
+def ask_pairs(session: Session, status: FarmStatus) -> Said:
+    """Ask each other node that has a mirror module, unless it is silent anyway."""
+    named = {node for nodes in status.get("pairs", {}).values() for node in nodes}
+    others = [one for one in status["members"] if one["name"] in named and not one["self"]]
+    said: dict[str, FarmStatus | str] = {one["name"]: f"{one['name']} is {one['state']}" for one in others}
+    if not (heard := [one["name"] for one in others if one["state"] not in SILENT]):
+        return said
+
+    def ask(node: str) -> FarmStatus | str:
+        try:
+            return replace(session, node=node, timeout_s=min(session.timeout_s, _ASK_S)).client().status().data
+        except FarmError as error:
+            return f"{node} cannot be asked: {error.cause}"
+
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(len(heard)) as workers:
+        return said | dict(zip(heard, workers.map(ask, heard), strict=True))
+
+
+def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, ModuleData | str]]:
+    """Name and node of each mirror module elsewhere, and how it is there, or why that is not known."""
+    for name, nodes in status.get("pairs", {}).items():
+        for node in (node for node in nodes if node in said):
+            if isinstance(there := said[node], str):
+                yield name, node, there
+            else:
+                found = (one for one in there.get("modules", ()) if one["name"] == name)
+                yield name, node, next(found, f"farmd on {node} does not look after it")
+
+
+def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
+    """`status`, and in it what the other nodes find wrong with their mirror modules; each problem once."""
+    if any(one.get("explains_all") for one in status["problems"]):
+        return status
+    theirs = [
+        (node, problem)
+        for node, there in said.items()
+        if not isinstance(there, str)
+        for problem in there["problems"]
+        if node in status["pairs"].get(problem.get("module", ""), ())
+    ]
+    known = {in_its_name(me, one["text"]) for one in status["problems"]}
+    more: list[ProblemData] = []
+    for node, problem in sorted(theirs, key=lambda one: one[1]["severity"] != "error"):
+        if (text := in_its_name(node, problem["text"])) not in known:
+            known.add(text)
+            more.append(problem | {"text": f"{node} says: {text}", "next_step": f"On {node}: {problem['next_step']}"})
+    return status | {"problems": [*status["problems"], *more]}
+
+
+def primary_of(session: Session, module: str) -> str:
+    """The other node that runs a mirror module now; "" if none says so."""
+    status = session.client().status().data
+    for name, node, there in modules_of(status, ask_pairs(session, status)):
+        if name == module and not isinstance(there, str) and there["state"] in ("PRIM", "ALONE"):
+            return node
+    return ""
