@@ -123,6 +123,15 @@ async def show(unit: str) -> UnitState:
     )
 
 
+async def starter_at_boot(unit: str) -> str:
+    """What to disable, so that `unit` does not start at boot: itself, or a service that wants it; "" if nothing."""
+    wanting = (await _systemctl("show", "--property=WantedBy", "--value", "--", unit)).split()
+    for name in (unit, *(one for one in wanting if one.endswith(".service"))):
+        if (await _systemctl("show", "--property=UnitFileState", "--value", "--", name)).strip() == "enabled":
+            return name.removesuffix(".service")
+    return ""
+
+
 async def running(pattern: str = "*", state: str = "running") -> list[str]:
     """The units in this state that fit a pattern such as `postgresql@*`, without `.service`."""
     words = ("list-units", "--type=service", f"--state={state}", "--plain", "--no-legend", "--", pattern)

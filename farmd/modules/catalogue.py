@@ -170,11 +170,20 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         pair += [] if given else [f"works_in = {json.dumps(data[0])}"]
         again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
+        notes += await _boot_notes(unit, me, wanted.other)
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
     settings = _settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
     return ModulePlan(text, tuple(notes), start_s, tuple(directories), port)
+
+
+async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
+    """farmd disables nothing itself: the unit must start at boot again when the module is removed."""
+    if not (starter := await systemd.starter_at_boot(unit)):
+        return []
+    fails = f"systemd starts {unit} at boot, too, and that start will fail: only farmd gives it its data"
+    return [f"{fails}. So run `systemctl disable {starter}` on {me} and {other}"]
 
 
 def _ports(

@@ -41,6 +41,7 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
     monkeypatch.setattr(datafolders, "ask", ask)
     monkeypatch.setattr(systemd, "show", show)
     monkeypatch.setattr(systemd, "running", running)
+    monkeypatch.setattr(systemd, "starter_at_boot", AsyncMock(return_value=""))
     is_mirror = entry.mode == "mirror"
     wanted = ReadyWishes(
         vip="192.0.2.100",
@@ -146,6 +147,23 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said
     for setting in ("checkpoint_timeout=1min", "recovery_init_sync_method=syncfs"):
         assert (setting in plan.text, setting.replace("=", " = ") in said) == ("@" in unit, "@" in unit)
+
+
+@pytest.mark.parametrize("enabled", ["postgresql.service", "postgresql@15-main", "multi-user.target"])
+def test_add_says_how_the_application_is_taken_out_of_the_boot(monkeypatch: pytest.MonkeyPatch, enabled: str) -> None:
+    """Debian's postgresql.service starts all clusters, so `systemctl disable` of a cluster changes nothing."""
+
+    async def systemctl(_: str, asked: str, *more: str) -> str:
+        state = "enabled" if more[-1] == enabled else "enabled-runtime"
+        known = {"WantedBy": "multi-user.target postgresql.service", "UnitFileState": state}
+        return known.get(asked.partition("=")[2], "LoadState=loaded") + "\n"
+
+    monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
+    wanted = ReadyWishes("192.0.2.100", "postgresql@15-main", ("9/udp",), "node2", ("/srv/data",))
+    notes = asyncio.run(catalogue.plan("postgresql", wanted, "node1", {})).notes
+    said = [note.partition("So run ")[2] for note in notes if "at boot" in note]
+    assert said == [f"`systemctl disable {enabled.removesuffix('.service')}` on node1 and node2"] * ("sql" in enabled)
 
 
 STAND_IN = "import sys; files = [open(name, 'w') for name in sys.stdin.readline().split()]; print(flush=True); input()"
