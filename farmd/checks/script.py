@@ -7,13 +7,13 @@ import asyncio
 import os
 import shlex
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.phrases import last_line
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
+from farmd.host.command import cut_off
 
 _MOST_BYTES = 64 * 1024
 
@@ -55,8 +55,7 @@ class ScriptCheck(ModuleProbe):
             self._group.end()  # What it left behind keeps the pipe open.
             output = await reading
         except asyncio.CancelledError:
-            with suppress(ProcessLookupError):
-                process.kill()
+            cut_off(process)
             raise
         finally:
             reading.cancel()

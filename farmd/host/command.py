@@ -38,7 +38,15 @@ async def run(argv: list[str], next_step: str, timeout_s: float | None = None) -
         async with asyncio.timeout(timeout_s):
             output, errors = await process.communicate()
     finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
+        cut_off(process)
+        await process.wait()
     return CommandEnd(process.returncode or 0, output.decode(errors="replace"), errors.decode(errors="replace"))
+
+
+def cut_off(process: asyncio.subprocess.Process) -> None:
+    """Kill a program if it still runs, and close its pipes.
+
+    What `systemd-run` has started keeps them open. `wait` would wait for that, and asyncio would close them only after
+    the end of its loop, with a traceback. It has no public way to close them.
+    """
+    process._transport.close()  # type: ignore[attr-defined]

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program whose pipes outlive it, as those of `systemd-run --pipe` do."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+import time
+
+import pytest
+
+from farmd.host import command
+
+STOPPED_MEANWHILE = """\
+import asyncio, gc
+from farmd.host import command
+
+async def main():
+    task = asyncio.create_task(command.run(["sh", "-c", "sleep 5 &"], ""))
+    await asyncio.sleep(0.5)
+    task.cancel()
+
+asyncio.run(main())
+gc.collect()
+"""
+
+
+def test_a_process_that_ends_while_it_waits_for_a_program_writes_no_traceback() -> None:
+    ended = subprocess.run([sys.executable, "-c", STOPPED_MEANWHILE], capture_output=True, text=True, check=True)
+    assert ended.stderr == ""
+
+
+def test_the_time_limit_holds_although_the_pipes_stay_open() -> None:
+    began_s = time.monotonic()
+    with pytest.raises(TimeoutError):
+        asyncio.run(command.run(["sh", "-c", "sleep 10 & wait"], "", 0.5))
+    assert time.monotonic() - began_s < 8
