@@ -15,6 +15,20 @@
 // job_begin() lifts this limit for a file with little data.
 #define ZEROS_MAX (256ull << 20)
 
+// Says that the target's `inode` has the contents of this `version` of the source's file when `round` begins.
+static struct digest equal_key(const struct target *target, uint64_t version, uint64_t inode, unsigned int round)
+{
+	uint64_t words[3] = {version, inode, round};
+
+	return digest_of(&target->run.secret, words, sizeof(words));
+}
+
+// Spares the next round this file, if a busy neighbour has the directory listed again. Without memory it is compared.
+static void note_equal(struct target *target, uint64_t version, uint64_t inode)
+{
+	hashset_add(&target->equal_files, equal_key(target, version, inode, target->round + 1));
+}
+
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	      const struct entry *mine, int is_new, int meta_differs)
 {
@@ -25,6 +39,11 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	if (!mine) { // this run only compares, and the target lacks the file: count all but its holes
 		COUNT(run, bytes_differing,
 		      wanted->meta.size < wanted->bytes_allocated ? wanted->meta.size : wanted->bytes_allocated);
+		return 0;
+	}
+	if (!is_new && !meta_differs && wanted->links < 2 &&
+	    hashset_has(&target->equal_files, equal_key(target, wanted->version, mine->local.inode, target->round))) {
+		note_equal(target, wanted->version, mine->local.inode);
 		return 0;
 	}
 	job = calloc(1, sizeof(*job) + length);
@@ -87,7 +106,9 @@ static int job_finish(struct target *target, struct file_job *job)
 	int result = 0;
 
 	if (job->changed)
-		result = folder_again(target, job->folder, job->name);
+		result = file_again(target, job);
+	else if (target->writes && !job->unreadable && job->meta.size > SMALL_FILE)
+		note_equal(target, job->version, job->inode);
 	if (!job->is_new && (data_differs || job->meta_differs))
 		run_report(&target->run, data_differs ? CHECKSUM_DATA : CHECKSUM_META, 0, job->folder->path, job->name);
 	if (target->writes && job->fd >= 0 && !result && (job->is_new || data_differs || job->meta_differs))

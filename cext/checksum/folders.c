@@ -97,15 +97,48 @@ void scan_for_memo(struct target *target, const char *folder)
 		free(job);
 }
 
-int folder_again(struct target *target, struct folder *folder, const char *name)
+static int is_last_round(const struct target *target)
 {
-	folder->may_differ = 1;
-	if (target->round + 1 >= ROUNDS) {
+	return target->round + 1 >= ROUNDS;
+}
+
+static int list_again(struct target *target, const struct folder *folder, const char *name)
+{
+	if (is_last_round(target)) {
 		run_report(&target->run, CHECKSUM_CHANGING, 0, folder->path, name);
 		return 0;
 	}
 	return todo_add(&target->again, folder->path) < 0 ? target_fail(target, ENOMEM, "listing", folder->path, "")
 							  : 0;
+}
+
+int folder_again(struct target *target, struct folder *folder, const char *name)
+{
+	folder->may_differ = 1;
+	return list_again(target, folder, name);
+}
+
+int file_again(struct target *target, const struct file_job *job)
+{
+	job->folder->has_busy = 1;
+	if (job->fd < 0 ||
+	    (is_last_round(target) && hashset_add(&target->busy_files, inode_key(&target->run, job->inode)) < 0))
+		job->folder->may_differ = 1;
+	return list_again(target, job->folder, job->name);
+}
+
+// Adds all of a directory but its busy files to the memo. Otherwise one busy file would make each later run read all of
+// its neighbours. This is no work for a scanner thread, because this thread adds to `busy_files` without a lock.
+static void note_calm_files(struct target *target, const char *folder)
+{
+	struct scan scan = {.run = &target->run,
+			    .memo = &target->memo,
+			    .folder = folder,
+			    .left_out = &target->busy_files,
+			    .stamps = target->scratch.out};
+
+	if (scan_stamps(&scan, target->run.options->root_fd, &target->scratch) == 0)
+		memo_add(&target->memo, scan.stamps);
 }
 
 void folder_done(struct target *target, struct folder *folder)
@@ -114,8 +147,12 @@ void folder_done(struct target *target, struct folder *folder)
 
 	if (!folder->listed || folder->files)
 		return;
-	if (target->writes && !folder->may_differ && !run_failed(run) && target->memo.fd >= 0)
-		scan_for_memo(target, folder->path);
+	if (target->writes && !folder->may_differ && !run_failed(run) && target->memo.fd >= 0) {
+		if (!folder->has_busy)
+			scan_for_memo(target, folder->path);
+		else if (is_last_round(target))
+			note_calm_files(target, folder->path);
+	}
 	COUNT(run, dirs_done, 1);
 	free(folder->path);
 	free(folder);
@@ -155,5 +192,5 @@ void folders_release(struct target *target, struct file_job *job)
 		memcpy(&folder, job->waiting.data + at, sizeof(folder));
 		release(target, folder, may_differ);
 	}
-	release(target, job->folder, may_differ);
+	release(target, job->folder, job->unreadable); // file_again() has dealt with a change
 }

@@ -181,6 +181,8 @@ static int visit_stamp(void *context, int folder, const struct entry *entry, str
 
 	(void)folder;
 	(void)scratch;
+	if (scan->left_out && hashset_has(scan->left_out, inode_key(scan->run, entry->local.inode)))
+		return 0;
 	if (memo_may_note(scan->memo, entry) &&
 	    !exclude_child(scan->run->options->excluded, scan->folder, entry->name) &&
 	    !(S_ISDIR(entry->meta.mode) && *entry->name)) {

@@ -12,6 +12,8 @@ struct scan {
 	const char *folder;
 	struct digest folder_key;
 	int will_write; // this side is the target of a copying pass
+	// inode_key() of files that scan_stamps() skips; may be NULL
+	const struct hashset *left_out;
 	// results
 	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
 	uint64_t names;
@@ -21,6 +23,11 @@ struct scan {
 	void (*on_child)(void *context, const char *folder, const char *name);
 	void *context;
 };
+
+static inline struct digest inode_key(const struct run *run, uint64_t inode)
+{
+	return digest_of(&run->secret, &inode, sizeof(inode));
+}
 
 // What is known of one name.
 struct examined {

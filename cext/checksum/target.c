@@ -375,6 +375,8 @@ static void clean_up(struct target *target)
 	for (int i = 0; i <= PARTS_MAX; i++)
 		links_free(&target->links[i]);
 	hashset_free(&target->made);
+	hashset_free(&target->busy_files);
+	hashset_free(&target->equal_files);
 	channel_close(&target->channel);
 	memo_close(&target->memo);
 	scratch_free(&target->scratch);

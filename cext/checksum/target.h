@@ -25,6 +25,7 @@ struct folder {
 	uint32_t files; // files whose contents must still be compared
 	int listed;	// its list is complete
 	int may_differ; // something in it changed meanwhile, or is unreadable: not for the memo
+	int has_busy;	// the contents of a file changed meanwhile: only its other files are for the memo
 };
 
 struct file_job {
@@ -81,6 +82,8 @@ struct target {
 	struct todo todo, again;	   // to be listed in this round; in the next round
 	unsigned int round;		   // 0, then one more each time `again` becomes `todo`; not a round of a resync
 	struct hashset made;		   // directories that this run made; their metadata are not reported
+	struct hashset busy_files;	   // inode_key() of files whose contents changed in the last round
+	struct hashset equal_files;	   // equal_key() of large files that the next round need not compare
 	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
 	struct slot slots[WINDOW];
 	unsigned int busy;
@@ -117,6 +120,8 @@ struct scan_job *scan_job(const char *folder);
 void scan_for_memo(struct target *target, const char *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
+// The same if only the contents of this file changed.
+int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
 // The directory holds a further name of `inode`. So it is equal only when the job for the first name has ended well.

@@ -7,20 +7,21 @@ import mmap
 import os
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from farmd.mirror.resync.checksum import Options, PassMode, Reads
+from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode, Reads
 from tests.checksum.command import Outcome
-from tests.checksum.rig import disk, run
+from tests.checksum.rig import disk, proxied, run, run_over
 from tests.checksum.trees import differences
 
 pytestmark = pytest.mark.root
 
 FILES = 50
 SIZE = 10_000
+LARGE = 2 << 20
 
 
 @pytest.fixture
@@ -66,6 +67,78 @@ def test_one_changed_file_alone_is_read(pair: tuple[Path, Path]) -> None:
     assert outcome.progress.files_differing == 1
     assert outcome.progress.bytes_hashed <= 3 * SIZE
     assert differences(*pair) == []
+
+
+def quick_while(pair: tuple[Path, Path], act: Callable[[bytes], object]) -> Outcome:
+    """`act` sees each piece that the source sends before the target does: so it acts between a list and its files."""
+
+    def acting(_: int, data: bytes) -> bytes:
+        act(data)
+        return data
+
+    with proxied(acting) as (ours, theirs):
+        return run_over(*pair, Options(pair[1], reads=Reads.QUICK), pair[0].parent / "memo", ours, theirs)
+
+
+def append(path: Path) -> None:
+    with path.open("ab") as file:
+        file.write(b"more")
+
+
+def changing(outcome: Outcome) -> set[bytes]:
+    return {one.path for one in outcome.findings if one.kind is DifferenceKind.CHANGING}
+
+
+def test_a_busy_file_does_not_have_its_neighbours_read_again(pair: tuple[Path, Path]) -> None:
+    """So a database has its files, and its writes wait while the last pass of a resync reads."""
+    (pair[0] / "table").write_bytes(os.urandom(LARGE))
+    append(pair[0] / "log")
+    time.sleep(0.1)
+    for _ in range(2):
+        outcome = quick_while(pair, lambda _: append(pair[0] / "log"))
+        assert changing(outcome) == {b"log"}
+        assert outcome.progress.bytes_hashed < LARGE
+    assert quick(pair).progress.bytes_hashed < SIZE
+    assert differences(*pair) == []
+
+
+def test_a_file_that_was_away_whenever_it_was_asked_for_is_not_known(pair: tuple[Path, Path]) -> None:
+    """Its folder is renamed meanwhile, so the file keeps its stamp on the source."""
+    folder, away = pair[0] / "folder", pair[0].parent / "away"
+    folder.mkdir()
+    (folder / "table").write_bytes(os.urandom(LARGE))
+    time.sleep(0.1)
+
+    def hide(data: bytes) -> None:
+        if away.exists():
+            away.rename(folder)
+        if b"table" in data:
+            folder.rename(away)
+
+    assert changing(quick_while(pair, hide)) == {b"folder/table"}
+    quick(pair)
+    assert differences(*pair) == []
+
+
+def test_a_neighbour_that_changes_after_its_round_is_compared_again(pair: tuple[Path, Path]) -> None:
+    """Also if it keeps its size and its time."""
+    table, lists = pair[0] / "table", []
+    table.write_bytes(os.urandom(LARGE))
+    times = table.stat().st_atime_ns, table.stat().st_mtime_ns
+    append(pair[0] / "log")
+    time.sleep(0.1)
+
+    def act(data: bytes) -> None:
+        if b"table" in data:
+            append(pair[0] / "log")
+            lists.append(data)
+            if len(lists) == 2:  # The second list still has the old version, the third has the new one.
+                table.write_bytes(os.urandom(LARGE))
+                os.utime(table, ns=times)
+
+    quick_while(pair, act)
+    assert len(lists) == 3
+    assert (pair[1] / "table").read_bytes() == table.read_bytes()
 
 
 @pytest.mark.parametrize("end", [0, 1])

@@ -127,21 +127,21 @@ def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[st
     Farm(lab).wait_serving(nodes, seconds=180)
 
 
-def add_module(lab: Lab, ready: str, name: str, words: str) -> None:
+def add_module(lab: Lab, ready: str, name: str, words: str, seconds: float = 180) -> None:
     """Add a ready module as a person does on node 1, whose data count."""
     must(lab, "node1", *f"farmctl module add {ready} --vip {VIP} --with node2 --name {name} --yes {words}".split())
-    wait_listed(lab, "node1", name, "PRIM  ")
+    wait_listed(lab, "node1", name, "PRIM  ", seconds)
     wait_listed(lab, "node2", name, "SECOND  Ready")
 
 
-def wait_listed(lab: Lab, node: str, name: str, said: str) -> None:
+def wait_listed(lab: Lab, node: str, name: str, said: str, seconds: float = 180) -> None:
     """Until `farmctl module list` says so of the module."""
 
     def is_so() -> bool:
         lines = lab.server(node).run(["farmctl", "module", "list"]).stdout.splitlines()
         return any(line.startswith(name) and said in line for line in lines)
 
-    Farm(lab).wait(f"{name} is {said.strip()} on {node}", is_so, seconds=180)
+    Farm(lab).wait(f"{name} is {said.strip()} on {node}", is_so, seconds=seconds)
 
 
 def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 
@@ -30,17 +31,18 @@ def fill(lab: Lab) -> None:
 
 
 def add_under_load(lab: Lab, folder: Path) -> None:
-    """Prints how long it takes until both copies are equal, and the longest time without a commit."""
+    """Prints how long it takes until both copies are equal, the longest time without a commit, and what was sent."""
     size = must(lab, "node1", "du", "-sm", "/var/lib/postgresql/15/main").split()[0]
     with committing_clients(lab, folder, OWN, kept_at=OWN) as commits:
         began_ns = time.monotonic_ns()
-        database.add_module(lab, "postgresql", "db", "")
+        database.add_module(lab, "postgresql", "db", "", seconds=600)  # On a busy machine 2 GiB take minutes.
         protected_s = (time.monotonic_ns() - began_ns) / 1e9
         database.goes_on(lab, commits)
         first_s, last_s = ((at_ns - began_ns) / 1e9 for at_ns in commits.pause_ns(began_ns))
     print(
         f"{size} MiB: protected after {protected_s:.1f} s; no commit for {last_s - first_s:.1f} s from {first_s:.1f} s"
     )
+    print(json.loads(must(lab, "node1", "farmctl", "--json", "mirror", "status", "db"))["data"]["last_resync"])
 
 
 def test_the_other_server_gets_all_rows_while_clients_write(
