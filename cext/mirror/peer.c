@@ -245,14 +245,17 @@ static void watch_peer(struct mirror *fs)
 	HOLD_LOCK(&fs->stream_lock);
 	uint64_t now = steady_ns(), limit = fs->config.peer_ms * 1000000ull, busy = busy_ns(fs, now);
 	const char *full = fs->full ? "the peer's disk has no space left" : NULL; // as the peer last reported
+	uint64_t silent = silent_ns(fs->first ? fs->first : fs->syncs, fs->heard_ns, now);
 	bool is_slow = busy > limit / 2, is_news = is_slow && !fs->slow && !fs->full;
 
 	if (fs->state != MIRROR_PAIRED)
 		return;
-	if (silent_ns(fs->first ? fs->first : fs->syncs, fs->heard_ns, now) > limit)
+	if (silent > limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer's disk has written nothing for too long");
+	else if (is_news && silent > limit * 2 / 5) // a peer with a slow disk speaks more often than that
+		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");
 	fs->stats.stalls += is_news;

@@ -173,7 +173,7 @@ def status(
     name: Annotated[
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync")] = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync or has a bad disk")] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""
     client = _client(session)
@@ -192,6 +192,8 @@ def status(
     if check and wrong:
         causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
         raise Unhealthy("mirror", f"not in sync: {causes}", "See `farmctl mirror status` on both nodes")
+    if check and (troubled := [each["name"] for each in found if each.get("has_disk_trouble")]):
+        raise Unhealthy("mirror", f"trouble with the disk of {', '.join(troubled)}", "See the line `trouble` above")
 
 
 @verb()

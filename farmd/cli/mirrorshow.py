@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import shlex
+from pathlib import Path
 from typing import Any
 
 from farmd.base.phrases import in_bytes
@@ -63,8 +64,15 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
         return f"Next, on both nodes:\n  {start}\n{known}\nIf the mirror is new, {where}"
     keys = ""
     if config.keys:
-        keys = f" (its keys are in {config.keys} there; they are node-{config.other} of `farmctl mirror keygen`)"
+        place = _others_keys(config, config.keys)
+        keys = f" (its keys are in {place} there; they are node-{config.other} of `farmctl mirror keygen`)"
     return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\nThen, {where}"
+
+
+def _others_keys(config: MirrorConfig, keys: str) -> str:
+    """Where the other node has its keys: at the same path, unless the folder still has the name that `keygen` gave."""
+    path = Path(keys)
+    return str(path.with_name(f"node-{config.other}")) if path.name == f"node-{config.node}" else keys
 
 
 def _for_the_other(config: MirrorConfig) -> str:
@@ -74,7 +82,7 @@ def _for_the_other(config: MirrorConfig) -> str:
         words += ["--directory", f"{each.name}={each.path}" if config.several else each.path]
     host, _, port = config.listen.rpartition(":")
     words += ["--listen", config.peer, "--peer", f"HOST:{port}" if host.strip("[]") in _ANY else config.listen]
-    words += ["--keys", config.keys] if config.keys else ["--no-tls"]
+    words += ["--keys", _others_keys(config, config.keys)] if config.keys else ["--no-tls"]
     for option, value, usual in (("--arbiter", config.arbiter, "operator"), ("--ack", config.ack, "strict")):
         words += [option, value] if value != usual else []
     for pattern in config.identity["exclude"]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.covers import BACKING
+from farmd.mirror.node.nodejournal import UNTRUSTED
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
@@ -50,6 +52,82 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
         one.wal_disk.mount()
         one.ctl("start")
         equal(nodes, two)
+
+
+def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
+    with TwoNodes("exi", second="ext4", disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        run("xfs_io", "-x", "-c", "shutdown", one.second)
+        two.wait("primary", lambda status: status["role"] == "primary", 8)
+        trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"], 30)["trouble"]
+        assert "A disk of the receiving server has failed" in trouble
+
+
+@pytest.mark.parametrize("order", ["stop", "demote"])
+def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) -> None:
+    with TwoNodes("exo", second="ext4", disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=one.wal) as program:
+            (one.wal / "log").write_text("The kernel asks for the directory's attributes again after this.")
+            run("xfs_io", "-x", "-c", "shutdown", one.second)
+            assert f"cat (pid {program.pid})" in one.refused(order)
+        assert "has shut down" in one.refused("resync")
+        assert "without an up-to-date node 2" in one.refused("swap")
+        one.ctl(order)
+        one.wait("not primary", lambda status: status["role"] in ("waiting", "stopped"))
+
+
+def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_node_runs_on() -> None:
+    with TwoNodes("exr", disks=DISKS, second="ext4", disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
+        for name, data in files.items():
+            write(one.wal / name, data)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        for name in files:
+            write(one.wal / name, os.urandom(1 << 20))
+        two.ctl("start")
+        until("half of it is new", lambda: any((two.wal / name).read_bytes() != files[name] for name in files))
+        run("xfs_io", "-x", "-c", "shutdown", one.second)
+        one.wait("halted", lambda status: status["resync_halted"])
+        one.ctl("demote")
+
+        why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
+        assert "promote this node" not in why
+        assert "`farmctl mirror promote m` on node 2" in why
+        why = two.wait("free", lambda status: status["peer"]["connected"] and status["has_snapshot"], 20)["why"]
+        assert "its disk failed" not in why
+        assert "--accept stale" in two.refused("promote")
+        two.ctl("promote", "--accept", "stale")
+        assert {path.name: path.read_bytes() for path in two.wal.iterdir()} == files
+
+        one.ctl("stop")
+        assert one.wal_disk is not None
+        one.wal_disk.unmount()
+        one.wal_disk.mount()
+        one.ctl("start")
+        one.wait("naming the way back", lambda status: "--give-up" in status["why"], 20)
+        one.ctl("resync", "--give-up")
+        equal(nodes, two)
+
+
+def test_a_target_does_not_blame_its_own_disk_for_an_error_of_the_primary() -> None:
+    with TwoNodes("exb", second="ext4", disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        one, two = nodes.nodes
+        for number in range(16):
+            write(one.wal / f"table{number}", os.urandom(1 << 20))
+        one.ctl("promote", "--accept", "first")
+        until("it has begun", lambda: any(two.wal.iterdir()))
+        run("xfs_io", "-x", "-c", "shutdown", one.second)
+        one.wait("halted", lambda status: status["resync_halted"])
+        two.wait("waiting", lambda status: status["role"] == "waiting")
+        assert not (two.state / "m" / UNTRUSTED).exists()
 
 
 def _stop_behind_mkdir(pid: int) -> None:

@@ -80,6 +80,29 @@ def test_a_server_that_boots_covers_before_its_services_start() -> None:
         equal(nodes)
 
 
+@pytest.mark.parametrize(("chosen", "rows"), [(0, "rows, and more"), (1, "rows")])
+def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen(chosen: int, rows: str) -> None:
+    with TwoNodes("mcl") as nodes:
+        one = nodes.one
+        (one.data / "table").write_text("rows")
+        begin(nodes)
+        one.ctl("stop")
+        one.uncover()
+        with (one.places["data"] / "table").open("a") as file:
+            file.write(", and more")
+            one.ctl("start", code=1)
+        _cover(one)
+        one.ctl("start")
+        status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"], 20)
+        assert "mirror.mounted-again" in {event["type"] for event in status["events"]}
+
+        nodes.nodes[chosen].ctl("promote")
+        equal(nodes)
+        assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]
+        nodes.nodes[chosen].ctl("demote")
+        one.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+
+
 def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path) -> None:
     """And one that was never started stays as it is: its database runs on."""
 

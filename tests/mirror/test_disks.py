@@ -226,6 +226,26 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
         two.wait_in_sync()
 
 
+def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> None:
+    with TwoNodes("eir", disks=DISKS, disk=VolatileDisk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        with sick(one), pytest.raises(OSError, match="error"):
+            write(one.data / "table", TABLE)
+        one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+        one.kill()
+        one.start()
+        assert "has failed a write" in one.status()["why"]
+        two.start()
+        why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
+        assert "has failed a write. If its files are intact, promote this node" in why
+        one.ctl("promote")
+        one.ctl("resync", "--no-wait")
+        two.wait_in_sync()
+
+
 def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
     with TwoNodes("ers", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -238,6 +258,14 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
         subprocess.run(way_out[0].split(), check=True)
         assert not two.wait_in_sync()["trouble"]
         assert (two.wal / "file").read_bytes() == b"x"
+
+
+def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() -> None:
+    with TwoNodes("erc", second="tmpfs") as nodes:
+        begin(nodes)
+        nodes.two.ctl("status", "--check")
+        subprocess.run(["mount", "-o", "remount,ro", nodes.two.second], check=True)
+        assert nodes.two.ctl("status", "--check", code=3)["in_sync"]
 
 
 def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:

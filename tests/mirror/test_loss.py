@@ -105,7 +105,7 @@ def test_a_node_that_refuses_changes_does_so_for_good() -> None:
 
 
 def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
-    with Pair(peer_ms=500) as pair:
+    with Pair(peer_ms=1000) as pair:
         pair.join()
         os.kill(pair.secondary.process.pid, 19)
         try:
@@ -114,6 +114,7 @@ def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
             assert "in time" in pair.primary.wait_for("lost")["text"]
         finally:
             os.kill(pair.secondary.process.pid, 18)
+        assert "does not answer" in pair.primary.wait_for("slow")["text"]
         pair.primary.do("go-alone")
         writer.join(30)
         assert writer.error is None
@@ -134,7 +135,7 @@ def test_a_peer_whose_disk_is_slow_holds_changes_up_and_is_not_lost(tmp_path: Pa
                     assert "disk" in pair.primary.wait_for("lost")["text"]
             finally:
                 subprocess.run(["fsfreeze", "--unfreeze", slow], check=True)
-            pair.primary.wait_for("slow")
+            assert "disk is slow" in pair.primary.wait_for("slow")["text"]
             if patience_s < 3:
                 writer.join(30)
                 assert (writer.is_alive(), writer.error) == (False, None)

@@ -14,7 +14,7 @@ import pytest
 
 from farmd.base.errors import BadRequest
 from farmd.cli.main import run
-from farmd.cli.mirrorshow import summary
+from farmd.cli.mirrorshow import next_steps, summary
 from farmd.config.mirrorfile import load, size
 from farmd.mirror.datapath.directories import unseen
 from farmd.mirror.datapath.kernelmounts import top
@@ -193,6 +193,13 @@ def test_verify_advises_a_repair_only_where_it_helps(
     monkeypatch.setattr("farmd.cli.mirror._compare", lambda *_: result)
     code, _, error = _farmctl(capsys, "mirror", "verify", "db")
     assert (code, advice in error) == (3, True), error
+
+
+@pytest.mark.parametrize(("here", "there"), [("/keys/node-1", "/keys/node-2"), ("/etc/farmd/db", "/etc/farmd/db")])
+def test_the_other_node_is_told_its_own_keys(tmp_path: Path, here: str, there: str) -> None:
+    assert run(_create(tmp_path)) == 0
+    config = replace(load(tmp_path / "mirrors/db"), keys=here)
+    assert f"--keys {there} " in next_steps(config, is_first=True)
 
 
 def test_the_summary_says_what_is_special() -> None:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import subprocess
@@ -85,4 +86,6 @@ def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (
     if lib.mirror_confine(config, error, 200) < 0:
         cause = ffi.string(error).decode(errors="replace")
         step = "The receiving side needs root and Linux 5.12 or newer; containers must allow mount namespaces"
+        if cause.endswith(os.strerror(errno.EIO)):
+            step = "A disk of the receiving server has failed; `dmesg` there says why"
         raise KernelError("the receiving process cannot be confined", cause, step)

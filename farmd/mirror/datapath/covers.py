@@ -23,9 +23,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
@@ -49,6 +50,11 @@ SOURCE = "farmd-cover"
 APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
+BYPASSED = "bypassed"
+"""This file in the mirror's folder names a directory in which programs were seen to work without the mirror.
+
+It stays until this copy is promoted, or a resync has overwritten it.
+"""
 
 
 def backing(folder: Path, directory: Directory) -> Path:
@@ -73,7 +79,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
             if found := users(path):
-                raise _in_use(path, found)
+                raise _note_use(folder, path, found)
         uncovered.append(path)
     for path in uncovered:
         unmount_all(path, _is_cover)
@@ -103,10 +109,14 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
     """
     for each in config.directories:
         if found := users(Path(each.path), backing(folder, each)):
-            raise _in_use(Path(each.path), found)
+            raise _note_use(folder, Path(each.path), found)
 
 
-def _in_use(path: Path, programs: list[str]) -> Refused:
+def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
+    """Make the file BYPASSED, and return the refusal. The programs may have ended when the agent starts next."""
+    with suppress(OSError):  # as on a full disk; the refusal matters more
+        if not (folder / BYPASSED).exists():
+            replace_file(folder / BYPASSED, os.fsencode(path))
     cause = f"programs have files open in the backing directory, without the mirror: {', '.join(programs)}"
     return Refused(str(path), cause, "Stop them, and start them again when this node is primary")
 

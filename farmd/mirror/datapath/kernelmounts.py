@@ -179,8 +179,9 @@ def users(directory: Path, covered: Path | None = None) -> list[str]:
     """Programs with an open file or their working directory below `directory`, as "name (pid N)"; ten at most.
 
     `covered`: another path to the backing directory below a cover. Only programs that use that directory count then.
+    Raises OSError if the directory is not there.
     """
-    device = os.stat(covered or directory).st_dev
+    device = _device_of(covered or directory)
     return _programs(lambda link: _leads(link, directory, device, covered))
 
 
@@ -190,32 +191,36 @@ def users_of_device(device: str) -> list[str]:
 
 
 def _device_of(link: Path) -> str:
-    """The device of the file that `link` leads to. Uses only the kernel's cache, because a file system may hang."""
+    """The device of the file that `link` leads to. Raises OSError.
+
+    Uses only the kernel's cache, because the disk below a mirror may hang or fail.
+    """
     answer = libc.buffer(_STATX_BYTES)
-    with suppress(OSError):
-        libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
-        return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
-    return ""
+    libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
+    return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
 
 
 def _programs(counts: Callable[[Path], bool]) -> list[str]:
+    def surely_counts(link: Path) -> bool:
+        with suppress(OSError):  # it was closed meanwhile, or its file system has failed
+            return counts(link)
+        return False
+
     found: list[str] = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has ended meanwhile
             links = [process / "cwd", *(process / "fd").iterdir()]
-            if any(map(counts, links)):
+            if any(map(surely_counts, links)):
                 found.append(f"{(process / 'comm').read_text().strip()} (pid {process.name})")
     return found[:10]
 
 
-def _leads(link: Path, directory: Path, device: int, covered: Path | None) -> bool:
-    with suppress(OSError):
-        target = link.readlink()
-        if not target.is_relative_to(directory) or (about := link.stat()).st_dev != device:
-            return False
-        # In another mount namespace this path may show other files, such as a clone on the same disk.
-        return covered is None or os.path.samestat(about, (covered / target.relative_to(directory)).stat())
-    return False
+def _leads(link: Path, directory: Path, device: str, covered: Path | None) -> bool:
+    target = link.readlink()
+    if not target.is_relative_to(directory) or _device_of(link) != device:
+        return False
+    # In another mount namespace this path may show other files, such as a clone on the same disk.
+    return covered is None or link.samefile(covered / target.relative_to(directory))
 
 
 def _mount(source: Path | str | None, directory: Path, kind: str | None, flags: int, options: str = "") -> None:

@@ -125,7 +125,7 @@ class Agent:
         self.peer.listen()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
-        self._tasks.start(self._keep_covers_read_only())
+        self._tasks.start(self._watch_directories())
         self._tasks.start(disk.watch_room(self.config, self.folder, self.files.image, self.post))
         try:
             await self._carry_out_all(self.core.tick(boot_ns()))
@@ -239,6 +239,8 @@ class Agent:
         if self.journal.is_untrusted:
             self._post_disk_failed()
         self.post(on.Recovered(log_usable=self.journal.recover(is_new=self.files.record.record is None)))
+        if path := self.journal.bypassed:
+            self.post(on.CopyTouched(path))
         self._post_if_unchanged()
 
     def _persist(self, command: do.Persist) -> None:
@@ -290,10 +292,11 @@ class Agent:
             self.post(on.LocalFailure(str(error)))
             return
         self.is_mounting = False
+        self.journal.forget_bypass()
         if self.journal.logs_unsynced:
             self._tasks.start(self._sync_received())
 
-    async def _keep_covers_read_only(self) -> None:
+    async def _watch_directories(self) -> None:
         while True:
             await asyncio.sleep(_RETRY_S)
             if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
@@ -301,6 +304,8 @@ class Agent:
                     for path in covers.cover_writable(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
                         self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
+            elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.
+                self.post(on.DiskFailed(cause))
 
     async def _sync_received(self) -> None:
         """Sync what this node received before its promotion. The activity log must cover it until then."""
@@ -320,11 +325,6 @@ class Agent:
         before = self.snapshot.untouched_record
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
             self.post(on.CopyIsIntact(before, from_snapshot=False))
-
-    @property
-    def has_snapshot(self) -> bool:
-        """The copy is half-synced and has a snapshot, and no peer is connected that could finish the resync."""
-        return self.core.record.half_synced and self.peer.control is None and self.snapshot.record is not None
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""

@@ -40,7 +40,7 @@ class AgentFiles:
             covers.refuse_if_cover_moved(folder, each)
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
-        if holds_copy and not all(map(covers.is_covered, config.paths)):
+        if holds_copy and ((folder / covers.BYPASSED).exists() or not all(map(covers.is_covered, config.paths))):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
             # disk is mounted over the cover (`nofail`), and a database starts there. 3. The agent covers it again. No
             # log names what the database has written.

@@ -17,9 +17,9 @@ from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top, users, users_of_device
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.disk import refuse_read_only
+from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
-from farmd.mirror.node.status import agent_status
+from farmd.mirror.node.status import agent_status, has_snapshot
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
@@ -111,16 +111,27 @@ class AgentCalls:
         if verb in _HANDOVER_REQUESTS:
             self._agent.peer.say({KIND: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
-        order = self._order(verb, body)
+        return await self._give_to_core(verb, body)
+
+    async def _give_to_core(self, verb: str, body: Message) -> Message:
+        agent, order = self._agent, self._order(verb, body)
         if isinstance(order, Demote | Stop):
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb)
-            self._agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
+            agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
             order = await self._prepared(order)
-        await self._agent.order(order, ORDER_S)
+        was_primary = agent.core.phase is MirrorPhase.PRIMARY
+        if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
+            raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
+        try:
+            await agent.order(order, ORDER_S)
+        except Refused:
+            if verb == "demote" and was_primary and agent.stepped_down:  # as when its disk fails the last sync
+                return {"text": agent.stepped_down}
+            raise
         if isinstance(order, ResyncOrder):  # Else the failures of earlier resyncs would pass for those of this one.
-            self._agent.trouble, self._agent.resync.failures_for_room = "", 0
+            agent.trouble, agent.resync.failures_for_room = "", 0
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
     async def _prepared(self, order: Promote) -> Promote:
@@ -137,7 +148,7 @@ class AgentCalls:
             await self._pack()
         if agent.core.record.half_synced:
             await agent.snapshot.check()
-        order = replace(order, has_snapshot=agent.has_snapshot)
+        order = replace(order, has_snapshot=has_snapshot(agent))
         if order.accept is Accept.STALE and order.has_snapshot:
             await agent.restore_snapshot()
         return order

@@ -87,20 +87,29 @@ def _how_to_remount(place: Path) -> str:
     return f"See `dmesg`; if the disk is sound, `mount -o remount,rw {place}`"
 
 
+def why_shut_down(config: MirrorConfig, folder: Path) -> str:
+    """Which directory's file system has shut itself down, as XFS does after an error; "" if none has."""
+    for each in config.directories:
+        try:
+            backing(folder, each).stat()
+        except OSError as error:
+            if error.errno == errno.EIO:
+                return f"the file system of {each.path} has shut down ({error.strerror})"
+    return ""
+
+
 def why_unreachable(config: MirrorConfig, folder: Path) -> str:
     """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"
     check = f"`dmesg` says why. {check}, then run {start}"
+    if cause := why_shut_down(config, folder):
+        return f"{cause}; {check}"
     options = {each.path: each.options for each in MountTable().entries}
     for each in config.directories:
         place = backing(folder, each)
         if place not in options:
             return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
-        try:
-            place.stat()
-        except OSError as error:
-            return f"the file system of {each.path} has shut down ({error.strerror}); {check}"
         if "emergency_ro" in options[place]:  # Newer kernels show ext4 so after an error; older ones as "ro".
             return f"the file system of {each.path} became read-only after an error; {check}"
         if "ro" in options[place]:

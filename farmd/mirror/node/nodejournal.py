@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The journal (the activity log's file) of a node that has nothing mounted, and the node's two flag files.
+"""The journal (the activity log's file) of a node that has nothing mounted, and the node's flag files.
 
 While the directory is mounted, the data path's process writes the journal (`farmd.mirror.activitylog.logkeeper`). At
 other times the agent itself reads and replaces it, as the core commands.
@@ -20,6 +20,7 @@ from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
+from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 
@@ -98,6 +99,7 @@ class NodeJournal:
         clear(self.path, self.owner)
         self.logs_unsynced = False
         self.clear_must_compare_all()
+        self.forget_bypass()
         self._has_failed = self._has_failed_anew = False
         if os.path.lexists(self._untrusted):
             self._untrusted.unlink()
@@ -131,6 +133,19 @@ class NodeJournal:
     def is_untrusted(self) -> bool:
         """Whether the disk may lack data that the page cache shows."""
         return self._has_failed or os.path.lexists(self._untrusted)
+
+    @property
+    def bypassed(self) -> str:
+        """The directory in which programs were seen to work without the mirror; "" if there is none."""
+        with suppress(FileNotFoundError):
+            return os.fsdecode(self.path.with_name(BYPASSED).read_bytes())
+        return ""
+
+    def forget_bypass(self) -> None:
+        """Remove the file BYPASSED: what those programs wrote is the mirror's data now, or it is overwritten."""
+        with suppress(FileNotFoundError):
+            self.path.with_name(BYPASSED).unlink()
+            sync_folder(self.path.parent)
 
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""

@@ -48,6 +48,8 @@ from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
+_PRIMARYS_WORDS = "the peer has stopped: "
+"""In the error of a pass, the primary's own error follows these words (`cext/checksum/channel.c`)."""
 
 
 class SecondarySide:
@@ -285,7 +287,7 @@ class SecondarySide:
 
     def _distrust_if_failed(self, answer: Message) -> None:
         """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
-        if os.strerror(errno.EIO) in answer.get("error", ""):
+        if os.strerror(errno.EIO) in _own_error(answer):
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 
@@ -306,8 +308,8 @@ class SecondarySide:
             folder = self._receiver_folder  # The confined child knows this folder only by its descriptor.
             answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             _log.warning("a pass or resync ended early: %s", answer["error"])
-            self._make_room_if_full(answer["error"])
-        self._lacked_room = says_no_room(answer.get("error", ""))
+            self._make_room_if_full(_own_error(answer))
+        self._lacked_room = says_no_room(_own_error(answer))
         self._say(answer)
         return answer
 
@@ -376,6 +378,11 @@ class SecondarySide:
     def _stream_ended(self, child: ChildProcess, why: str) -> None:
         if child is self._child and child is not self._replaced:
             self._drop_peer(why)
+
+
+def _own_error(answer: Message) -> str:
+    """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
+    return str(answer.get("error", "")).partition(_PRIMARYS_WORDS)[0]
 
 
 def _setting(shape: Message, name: str) -> str:

@@ -18,6 +18,7 @@ from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.messages import RESTORED_GAP
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
+from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
@@ -50,13 +51,13 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         **config.identity,
         "role": status.phase.value,
         "in_sync": in_sync,
-        "why": agent.peer.barred or status.why + _snapshot_text(agent, status.phase),
+        "why": agent.peer.barred or _why(agent, status),
         "barred": bool(agent.peer.barred),
-        "trouble": _disk_trouble(agent, in_sync=in_sync) or _trouble(agent, connected=status.connected),
+        **_troubles(agent, in_sync=in_sync, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "half_synced": status.record.half_synced,
-        "has_snapshot": agent.has_snapshot,
+        "has_snapshot": has_snapshot(agent),
         "split": status.split_brain,
         "newer": _newer(agent) if status.connected and not status.split_brain else None,
         "full": status.full,
@@ -83,6 +84,47 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
     }
+
+
+def has_snapshot(agent: Agent) -> bool:
+    """The copy is half-synced and has a snapshot, and no primary is connected that could finish the resync."""
+    return agent.core.record.half_synced and agent.snapshot.record is not None and not _peer_may_serve(agent)
+
+
+def _peer_may_serve(agent: Agent) -> bool:
+    """The peer is connected, and is primary or has not said yet what it is."""
+    return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
+
+
+def _why(agent: Agent, status: MirrorStatus) -> str:
+    """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
+    is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
+    if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
+        return status.why + _snapshot_text(agent, status.phase)
+    cause, step = doubt
+    if not status.connected or _newer(agent) == "peer":
+        return f"{status.why}. Also, {cause}"
+    return f"nobody is primary; {cause}. {step}"
+
+
+def _doubt(agent: Agent) -> tuple[str, str] | None:
+    """What is wrong with a copy that counts as consistent, and what a person can do if nobody is primary."""
+    name, peer = agent.config.name, f"node {agent.config.other}"
+    there = f"run `farmctl mirror promote {name}` on {peer}, which refuses if something would be lost"
+    if why_unreachable(agent.config, agent.folder):
+        return "this copy cannot serve until its file system is mended", f"To go on without it, {there}"
+    if agent.journal.is_untrusted:
+        step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
+        return "the disk of this copy has failed a write", step
+    if path := agent.journal.bypassed:
+        step = f"Promote this node to keep what they wrote, or {peer} to discard it"
+        return f"programs have worked in {path} without the mirror", step
+    return None
+
+
+def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:
+    of_disk = _disk_trouble(agent, in_sync=in_sync)
+    return {"trouble": of_disk or _trouble(agent, connected=connected), "has_disk_trouble": bool(of_disk)}
 
 
 def _trouble(agent: Agent, *, connected: bool) -> str:

@@ -193,7 +193,7 @@ class SimAgent(agent.Agent):
             throttle=SimpleNamespace(shown=dict),
             comparisons=SimpleNamespace(job=None),
             files=SimpleNamespace(image=None),
-            journal=SimpleNamespace(is_untrusted=False),
+            journal=SimpleNamespace(is_untrusted=False, bypassed=""),
         )
         self.peer.handlers["takes-over"] = self._delay_claim
         self.old_application = OldApplication(self.peer)
