@@ -71,7 +71,6 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 	else
 		target->first_job = job;
 	target->last_job = job;
-	target->jobs++;
 	job->folder->files++;
 	COUNT(run, bytes_to_compare, job->meta.size);
 	return job->xattrs.failed ? target_fail(target, ENOMEM, "comparing", listing->folder->path, wanted->name) : 0;
@@ -96,7 +95,6 @@ static void dequeue(struct target *target)
 	target->first_job = job->next;
 	if (!target->first_job)
 		target->last_job = NULL;
-	target->jobs--;
 	job->next = NULL;
 }
 

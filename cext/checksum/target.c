@@ -10,8 +10,7 @@
 #include "../exclude.h"
 #include "target.h"
 
-#define LISTINGS 16u  // most lists under way
-#define JOBS	 256u // while so many files wait, no further list is asked for
+#define LISTINGS 16u // most lists under way
 
 static void scan_one(void *context, void *item, struct scratch *scratch)
 {
@@ -267,7 +266,7 @@ static int ask_more(struct target *target)
 
 		if (target->first_job)
 			asked = job_ask(target, slot);
-		else if (target->todo.next < target->todo.count && target->jobs < JOBS && listings(target) < LISTINGS)
+		else if (target->todo.next < target->todo.count && listings(target) < LISTINGS)
 			asked = ask_list(target, slot) ? -1 : 1;
 		else
 			return 0;

@@ -89,8 +89,7 @@ struct target {
 	unsigned int busy;
 	uint32_t next_number;
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
-	size_t jobs;
-	int writes; // a copying pass, not only a comparison
+	int writes;			       // a copying pass, not only a comparison
 	int has_changed;
 	int scanned, committed;
 	uint64_t probed;
