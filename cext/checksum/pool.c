@@ -12,10 +12,7 @@ int scratch_make(struct scratch *scratch)
 	scratch->names = (unsigned char *)bulk_alloc(NAMES_SIZE);
 	scratch->out = calloc(1, sizeof(*scratch->out));
 	scratch->more = calloc(1, sizeof(*scratch->more));
-	if (scratch->data && scratch->names && scratch->out && scratch->more)
-		return 0;
-	scratch_free(scratch);
-	return -1;
+	return scratch->data && scratch->names && scratch->out && scratch->more ? 0 : -1;
 }
 
 void scratch_free(struct scratch *scratch)
@@ -84,9 +81,7 @@ int pool_start(struct pool *pool, unsigned int threads, size_t limit, int last_f
 		struct seat *seat = &pool->seats[pool->started];
 
 		seat->pool = pool;
-		if (scratch_make(&seat->scratch))
-			break;
-		if (pthread_create(&seat->thread, NULL, take_items, seat)) {
+		if (scratch_make(&seat->scratch) || pthread_create(&seat->thread, NULL, take_items, seat)) {
 			scratch_free(&seat->scratch);
 			break;
 		}

@@ -7,6 +7,17 @@
 #include <string.h>
 #include <unistd.h>
 #include "api.h"
+#include "pool.h"
+
+// With CHECKSUM_NO_SCRATCH set, there is no memory for one of the buffers of a thread.
+void *aligned_alloc(size_t alignment, size_t size)
+{
+	void *memory;
+
+	if (size == NAMES_SIZE && getenv("CHECKSUM_NO_SCRATCH"))
+		return NULL;
+	return posix_memalign(&memory, alignment, size) ? NULL : memory;
+}
 
 int main(int count, char **words)
 {

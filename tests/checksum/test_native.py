@@ -75,6 +75,17 @@ def test_random_trees_under_sanitizers(tmp_path: Path, sanitizers: str, seed: in
         assert differences(source, target) == []
 
 
+def test_a_target_without_memory_for_its_buffers_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    program = build("driver")
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        source = end(program, "source", tmp_path, theirs.fileno(), "-", 0, 0, 0, fd=theirs.fileno())
+        monkeypatch.setenv("CHECKSUM_NO_SCRATCH", "1")
+        target = end(program, "target", tmp_path, ours.fileno(), "-", 0, 0, 0, fd=ours.fileno())
+    source.communicate(timeout=60)
+    assert target.communicate(timeout=60) == ("11 threads cannot be started\n", "")
+
+
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_a_hostile_source_is_refused(tmp_path: Path, attack: str) -> None:
     target = tmp_path / "target"
