@@ -196,6 +196,8 @@ static uint8_t compare(struct job *job, struct scratch *scratch, int *code)
 	job->fd = tree_open_file(job->source->run.options->root_fd, wanted->path, O_RDONLY);
 	if (job->fd < 0) {
 		*code = errno;
+		if (errno == EAGAIN) // a program has taken a lease on it since the listing
+			return SEGMENT_CHANGED;
 		return errno == ENOENT || errno == ENOTDIR || errno == ELOOP ? SEGMENT_GONE : SEGMENT_ERROR;
 	}
 	if (job->source->run.options->from_disk)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
@@ -18,6 +19,9 @@ from tests.checksum.command import Outcome
 
 LONG = bool(os.environ.get("FARMD_CHECKSUM_LONG"))
 """`make mirror` sets it: more seeds, more kills, a fuzzer. Otherwise each property is shown once, in seconds."""
+
+FRAME_SCANNED, FRAME_ENTRIES = 11, 12
+"""As in channel.h: the source has walked its tree; the source has listed a directory."""
 
 
 def run(source: Path, target: Path, options: Options | None = None, memo: Path | None = None) -> Outcome:
@@ -97,6 +101,22 @@ def proxied(spoil: Callable[[int, bytes], bytes]) -> Iterator[tuple[socket.socke
             thread.join()
         left.close()
         right.close()
+
+
+def before_frame(kind: int, number: int, action: Callable[[], object]) -> Callable[[int, bytes], bytes]:
+    """For `proxied`: calls `action` when the source has sent so many frames of a kind, before the target has them."""
+    head, unread, kinds = struct.Struct("<IB11x"), bytearray(), list[int]()
+
+    def watch(_offset: int, data: bytes) -> bytes:
+        unread.extend(data)
+        while len(unread) >= head.size and len(unread) >= (size := head.size + head.unpack_from(unread)[0]):
+            kinds.append(head.unpack_from(unread)[1])
+            del unread[:size]
+            if kinds[-1] == kind and kinds.count(kind) == number:
+                action()
+        return data
+
+    return watch
 
 
 @contextmanager

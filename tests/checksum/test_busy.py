@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.resync.checksum import DifferenceKind
-from tests.checksum.rig import run
+from farmd.mirror.resync.checksum import DifferenceKind, Options
+from tests.checksum.rig import FRAME_ENTRIES, before_frame, proxied, run, run_over
 
 pytestmark = pytest.mark.root
 
@@ -35,6 +35,17 @@ def test_a_file_with_a_lease_is_not_deleted_on_the_target(pair: tuple[Path, Path
         outcome = run(source, target)
     assert [(one.kind, one.path) for one in outcome.findings] == [(DifferenceKind.CHANGING, b"leased")]
     assert (target / "leased").read_text() == "older"
+
+
+def test_a_lease_that_is_taken_after_the_listing_counts_as_a_change(pair: tuple[Path, Path]) -> None:
+    source, target = pair
+    (source / "leased").write_text("new")
+    with (source / "leased").open("r+") as file:
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+        take_lease = before_frame(FRAME_ENTRIES, 1, lambda: fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK))
+        with proxied(take_lease) as sockets:
+            outcome = run_over(source, target, Options(target), None, *sockets)
+    assert [one.kind for one in outcome.findings] == [DifferenceKind.MISSING, DifferenceKind.CHANGING]
 
 
 @pytest.mark.parametrize("old", ["old", "older"], ids=["read for its digest", "opened for its blocks"])
