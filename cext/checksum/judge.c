@@ -150,6 +150,21 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	return 0;
 }
 
+// The errno for which this name cannot be compared, or 0.
+static int obstacle(const struct listing *listing, const struct entry_message *wanted, const struct verdict *verdict)
+{
+	char path[PATH_BYTES];
+
+	if (wanted->kind == CONTENT_SKIP)
+		return skip_code(wanted);
+	if (verdict->there && verdict->mine.local.mount_root)
+		return EXDEV;
+	// The table of hard links holds whole paths.
+	if (wanted->links > 1 && !S_ISDIR(wanted->meta.mode) && path_join(path, listing->folder->path, wanted->name))
+		return ENAMETOOLONG;
+	return 0;
+}
+
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict)
 {
 	struct entry *mine = &verdict->mine;
@@ -160,14 +175,14 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	if (listing->fd >= 0 && !there && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
 	verdict->there = there;
-	if (skip_code(wanted) == EAGAIN) {
+	verdict->code = obstacle(listing, wanted, verdict);
+	if (verdict->code == EAGAIN) {
 		verdict->is = NAME_CHANGING;
 		return 0;
 	}
-	if (wanted->kind == CONTENT_SKIP || (there && mine->local.mount_root)) {
+	if (wanted->kind == CONTENT_SKIP || verdict->code) {
 		verdict->is = NAME_UNREADABLE;
 		verdict->finding = CHECKSUM_UNREADABLE;
-		verdict->code = wanted->kind == CONTENT_SKIP ? skip_code(wanted) : EXDEV;
 		return 0;
 	}
 	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode)) {

@@ -159,8 +159,7 @@ int reconcile(struct target *target, struct listing *listing, const struct entry
 		run_report(&target->run, verdict.finding, verdict.code, listing->folder->path, wanted->name);
 	if (act(target, listing, wanted, &verdict))
 		return -1;
-	if (target->writes || wanted->links < 2 || S_ISDIR(wanted->meta.mode))
+	if (target->writes || wanted->links < 2 || S_ISDIR(wanted->meta.mode) || verdict.is == NAME_UNREADABLE)
 		return 0;
-	return report_hard_links(target, listing, wanted,
-				 verdict.shared || (verdict.finding && verdict.finding != CHECKSUM_UNREADABLE));
+	return report_hard_links(target, listing, wanted, verdict.shared || verdict.finding);
 }

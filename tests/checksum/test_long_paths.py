@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A hard link whose path is too long for the engine is named, and the run goes on."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode
+from tests.checksum.rig import run
+
+pytestmark = pytest.mark.root
+
+DEEPEST = ["d" * 255] * 128
+"""The longest path that fits into PATH_BYTES."""
+
+
+def link_in_the_deepest_directory(root: Path, file: Path) -> None:
+    fd = os.open(root, os.O_RDONLY)
+    for name in DEEPEST:
+        os.mkdir(name, dir_fd=fd)
+        above, fd = fd, os.open(name, os.O_RDONLY, dir_fd=fd)
+        os.close(above)
+    os.link(file, "far", dst_dir_fd=fd)
+    os.close(fd)
+
+
+@pytest.mark.parametrize("mode", [PassMode.COPY, PassMode.VERIFY])
+@pytest.mark.parametrize("first", ["near", "../outside"], ids=["a further name", "the first name"])
+def test_a_hard_link_with_too_long_a_path_is_named(pair: tuple[Path, Path], first: str, mode: PassMode) -> None:
+    (pair[0].parent / "outside").touch()
+    for root in pair:
+        (root / first).write_text("x")
+        os.utime(root / first, ns=(0, 0))
+        link_in_the_deepest_directory(root, root / first)
+    outcome = run(*pair, Options(pair[1], mode=mode))
+    unreadable = [(one.path, one.error) for one in outcome.findings if one.kind is DifferenceKind.UNREADABLE]
+    assert unreadable == [("/".join([*DEEPEST, "far"]).encode(), errno.ENAMETOOLONG)]
