@@ -9,7 +9,7 @@
 #include "bytes.h"
 #include "run.h"
 
-#define PROTOCOL_VERSION  1u
+#define PROTOCOL_VERSION  2u
 #define CHANNEL_MAGIC	  0x314b48434d524146ull // "FARMCHK1"
 #define READ_BUFFER_BYTES (2u * FRAME_MAX)
 
@@ -25,7 +25,7 @@ enum frame_type {
 	FRAME_COMMIT,  // the target is equal and on its disk: keep your memo
 	FRAME_BYE,
 	// source to target
-	FRAME_FOLDER,	   // string folder, u64 names, digest sum, u8 flags
+	FRAME_FOLDER,	   // string folder, u64 inode, u64 names, digest sum, u8 flags
 	FRAME_SCANNED,	   // all folders were sent
 	FRAME_ENTRIES,	   // u32 request, u8 flags, entries
 	FRAME_BLOCKS,	   // u32 request, u64 offset, data

@@ -86,12 +86,13 @@ struct scan_job *scan_job(const char *folder)
 }
 
 // If memory is short, the directory stays out of the memo. That only makes the next run read it again.
-void scan_for_memo(struct target *target, const char *folder)
+void scan_for_memo(struct target *target, const struct folder *folder)
 {
-	struct scan_job *job = scan_job(folder);
+	struct scan_job *job = scan_job(folder->path);
 
 	if (!job)
 		return;
+	job->source_inode = folder->source_inode;
 	job->is_equal = 1;
 	if (pool_push(&target->scanners, job))
 		free(job);
@@ -129,11 +130,12 @@ int file_again(struct target *target, const struct file_job *job)
 
 // Adds all of a directory but its busy files to the memo. Otherwise one busy file would make each later run read all of
 // its neighbours. This is no work for a scanner thread, because this thread adds to `busy_files` without a lock.
-static void note_calm_files(struct target *target, const char *folder)
+static void note_calm_files(struct target *target, const struct folder *folder)
 {
 	struct scan scan = {.run = &target->run,
 			    .memo = &target->memo,
-			    .folder = folder,
+			    .folder = folder->path,
+			    .source_inode = folder->source_inode,
 			    .left_out = &target->busy_files,
 			    .stamps = target->scratch.out};
 
@@ -149,9 +151,9 @@ void folder_done(struct target *target, struct folder *folder)
 		return;
 	if (target->writes && !folder->may_differ && !run_failed(run) && target->memo.fd >= 0) {
 		if (!folder->has_busy)
-			scan_for_memo(target, folder->path);
+			scan_for_memo(target, folder);
 		else if (is_last_round(target))
-			note_calm_files(target, folder->path);
+			note_calm_files(target, folder);
 	}
 	COUNT(run, dirs_done, 1);
 	free(folder->path);

@@ -113,7 +113,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 			  struct verdict *verdict)
 {
 	const struct entry *mine = &verdict->mine;
-	struct digest key = memo_folder(&target->memo, listing->folder->path);
+	struct digest key = memo_folder(&target->memo, listing->folder->path, listing->folder->source_inode);
 	unsigned int attempt = memo_knows(&target->memo, memo_stamp(&target->memo, key, mine));
 	int trusted = wanted->kind == CONTENT_KNOWN && attempt && attempt == wanted->attempt;
 	int same_xattrs = 1, same_data = 1;

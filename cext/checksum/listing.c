@@ -75,6 +75,7 @@ static int keep_self(struct target *target, struct listing *listing, const struc
 		return run_fail(&target->run, EPROTO, "the peer sent invalid data: the attributes of %s twice",
 				listing->folder->path);
 	listing->have_self = 1;
+	listing->folder->source_inode = wanted->inode;
 	listing->self = wanted->meta;
 	listing->self_code = skip_code(wanted);
 	put(&listing->self_xattrs, wanted->xattrs, wanted->xattrs_length);

@@ -245,9 +245,12 @@ int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
 	return 0;
 }
 
-struct digest memo_folder(const struct memo *memo, const char *folder)
+struct digest memo_folder(const struct memo *memo, const char *folder, uint64_t source_inode)
 {
-	return digest_of(&memo->key, folder, strlen(folder));
+	struct digest key = digest_of(&memo->key, folder, strlen(folder));
+
+	key.low ^= source_inode; // memo_stamp() hashes it
+	return key;
 }
 
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry)

@@ -23,6 +23,9 @@
 //   same attempt. Otherwise: 1. The first attempt finds a file equal. 2. The source's file changes. 3. The second
 //   attempt notes the new file at the source. 4. The target's old copy, noted by the first attempt, passes for
 //   equal.
+// - To rename a directory moves no ctime below it. So the target's stamps also cover the inode number of the source's
+//   directory from which it got the name. Otherwise: 1. The source notes `d/f`. 2. Another directory takes the place
+//   of `d`. 3. The target gets the other `d/f`, and notes it. 4. The first directory comes back, and passes for equal.
 // - A reused inode number has another birth time. ext4 with 128-byte inodes has neither birth times nor nanoseconds,
 //   and is not trusted.
 // A stamp misses three kinds of change: a change that gets exactly the ctime of an earlier one, because the clock was
@@ -74,7 +77,8 @@ void memo_expect(const struct memo *memo, struct digest stamp);
 // The number of the attempt that first noted this stamp; 0: none has.
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
-struct digest memo_folder(const struct memo *memo, const char *folder);
+// What all stamps of a directory share. `source_inode`: the number of the source's directory; the source passes 0.
+struct digest memo_folder(const struct memo *memo, const char *folder, uint64_t source_inode);
 // Whether this entry may go into the memo. It may not if it could change again and keep its stamp.
 int memo_may_note(const struct memo *memo, const struct entry *entry);
 // Adds `stamps` to the memo, one digest after the other.

@@ -198,10 +198,11 @@ static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_
 	AUTO_CLOSE int fd = tree_open_folder(root, scan->folder);
 	int result;
 
-	scan->folder_key = memo_folder(scan->memo, scan->folder);
+	scan->folder_key = memo_folder(scan->memo, scan->folder, scan->source_inode);
 	scan->stamps->used = 0;
 	if (fd < 0 || tree_stat(fd, "", &self))
 		return -1;
+	scan->inode = self.local.inode;
 	expect(scan, &self);
 	result = visitor.visit(scan, fd, &self, scratch);
 	return result ? result : tree_each_expected(fd, scratch, &visitor, scan);

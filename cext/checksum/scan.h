@@ -10,11 +10,13 @@ struct scan {
 	struct run *run;
 	struct memo *memo;
 	const char *folder;
+	uint64_t source_inode; // for memo_folder()
 	struct digest folder_key;
 	int will_write; // this side is the target of a copying pass
 	// inode_key() of files that scan_stamps() skips; may be NULL
 	const struct hashset *left_out;
 	// results
+	uint64_t inode;	   // of the directory
 	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
 	uint64_t names;
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors

@@ -51,6 +51,7 @@ static void send_folder(struct source *source, const char *folder, const struct 
 {
 	body->used = 0;
 	put_string(body, folder, strlen(folder));
+	put_u64(body, scan->inode);
 	put_u64(body, scan->names);
 	put_digest(body, scan->sum);
 	put_u8(body, scan->force ? FOLDER_FORCE : 0);
@@ -177,7 +178,7 @@ static void serve_list(struct source *source, struct request *request, struct sc
 				  .scan = {.run = &source->run,
 					   .memo = &source->memo,
 					   .folder = request->folder,
-					   .folder_key = memo_folder(&source->memo, request->folder)},
+					   .folder_key = memo_folder(&source->memo, request->folder, 0)},
 				  .body = scratch->out,
 				  .request = request->number};
 	AUTO_CLOSE int fd = tree_open_folder(source->run.options->root_fd, request->folder);

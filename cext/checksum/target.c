@@ -20,6 +20,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	struct scan scan = {.run = run, .memo = &target->memo, .folder = job->folder, .stamps = scratch->out};
 
 	scan.will_write = target->writes;
+	scan.source_inode = job->source_inode;
 	if (job->is_equal) {
 		if (!run_stopping(run) && scan_stamps(&scan, run->options->root_fd, scratch) == 0)
 			memo_add(&target->memo, scratch->out);
@@ -53,6 +54,7 @@ static int take_scan(struct target *target, struct reader *body)
 	job = scan_job(folder);
 	if (!job)
 		return target_fail(target, ENOMEM, "reading", folder, "");
+	job->source_inode = take_u64(body);
 	job->names = take_u64(body);
 	job->sum = take_digest(body);
 	job->flags = take_u8(body);
@@ -292,8 +294,9 @@ static int reconcile_folders(struct target *target)
 		todo_free(&target->todo);
 		target->todo = target->again;
 		memset(&target->again, 0, sizeof(target->again));
+		// The next round may write other contents into a directory that still waits for scan_for_memo().
+		pool_wait(&target->scanners);
 	}
-	pool_wait(&target->scanners); // for the directories from scan_for_memo()
 	return 0;
 }
 

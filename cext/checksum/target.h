@@ -22,10 +22,11 @@ struct todo {
 // A directory that is being made equal.
 struct folder {
 	char *path;
-	uint32_t files; // files whose contents must still be compared
-	int listed;	// its list is complete
-	int may_differ; // something in it changed meanwhile, or is unreadable: not for the memo
-	int has_busy;	// the contents of a file changed meanwhile: only its other files are for the memo
+	uint64_t source_inode; // of the directory that the source has listed
+	uint32_t files;	       // files whose contents must still be compared
+	int listed;	       // its list is complete
+	int may_differ;	       // something in it changed meanwhile, or is unreadable: not for the memo
+	int has_busy;	       // the contents of a file changed meanwhile: only its other files are for the memo
 };
 
 struct file_job {
@@ -97,7 +98,7 @@ struct target {
 
 struct scan_job {
 	struct digest sum;
-	uint64_t names;
+	uint64_t source_inode, names;
 	uint8_t flags;
 	uint8_t is_equal; // the directory is equal by now and only goes into the memo
 	char folder[];
@@ -116,7 +117,7 @@ int target_set_meta(struct target *target, int fd, const struct meta *meta, cons
 		    const char *folder, const char *name);
 struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
-void scan_for_memo(struct target *target, const char *folder);
+void scan_for_memo(struct target *target, const struct folder *folder);
 // The directory changed meanwhile: lists it again in the next round, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
 // The same if only the contents of this file changed.

@@ -18,6 +18,7 @@ static void folder(const char *path)
 	body.used = 0;
 	put_string(&body, path, strlen(path));
 	put_u64(&body, 1);
+	put_u64(&body, 1);
 	put_digest(&body, (struct digest){1, 1});
 	put_u8(&body, FOLDER_FORCE);
 	channel_send(&channel, FRAME_FOLDER, &body);

@@ -14,7 +14,7 @@ import pytest
 
 from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode, Reads
 from tests.checksum.command import Outcome
-from tests.checksum.rig import disk, proxied, run, run_over
+from tests.checksum.rig import FRAME_ENTRIES, FRAME_SCANNED, before_frame, disk, proxied, run, run_over
 from tests.checksum.trees import differences
 
 pytestmark = pytest.mark.root
@@ -176,6 +176,42 @@ def test_an_attribute_that_changed_is_seen(pair: tuple[Path, Path]) -> None:
     os.setxattr(pair[0] / "f4", b"user.k", b"v")
     quick(pair)
     assert os.getxattr(pair[1] / "f4", b"user.k") == b"v"
+
+
+@pytest.mark.parametrize("size", [SIZE, LARGE], ids=["small", "large"])
+@pytest.mark.parametrize("name", ["f", "below/f"])
+@pytest.mark.parametrize("frame", [FRAME_SCANNED, FRAME_ENTRIES], ids=["after the walk", "after the listing"])
+def test_a_directory_that_is_swapped_during_a_pass_and_back_after_it_is_read_again(
+    pair: tuple[Path, Path], frame: int, name: str, size: int
+) -> None:
+    """To rename a directory moves no ctime below it."""
+    source, target = pair
+    current, old, new = source / "current", source.parent / "old", source.parent / "new"
+    for folder in (current, new):
+        (folder / name).parent.mkdir(parents=True)
+        (folder / name).write_bytes(os.urandom(size))
+    time.sleep(0.1)
+    quick(pair)
+    (target / "current" / name).write_bytes(bytes(size))  # so that this directory alone is listed
+
+    with proxied(before_frame(frame, 1, lambda: (current.rename(old), new.rename(current)))) as sockets:
+        run_over(source, target, Options(target, reads=Reads.QUICK), source.parent / "memo", *sockets)
+    assert (target / "current" / name).read_bytes() == (current / name).read_bytes()
+    current.rename(new)
+    old.rename(current)
+
+    quick(pair)
+    assert differences(*pair) == []
+    assert quick(pair).progress.bytes_hashed == 0
+
+
+def test_a_new_name_during_a_pass_keeps_its_neighbours_known(pair: tuple[Path, Path]) -> None:
+    source, target = pair
+    (target / "f0").unlink()  # so that the directory is listed
+    with proxied(before_frame(FRAME_SCANNED, 1, (source / "new").touch)) as sockets:
+        run_over(source, target, Options(target, reads=Reads.QUICK), source.parent / "memo", *sockets)
+    assert (target / "new").exists()
+    assert quick(pair).progress.bytes_hashed == 0
 
 
 def test_memos_that_are_not_of_one_run_are_not_believed(pair: tuple[Path, Path]) -> None:
