@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmError, Refused, TimedOut
+from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change
 from farmd.cli.options import agree
@@ -20,7 +21,7 @@ from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
 from farmd.cli.status import condition, require_started
 from farmd.model import forecast
-from farmd.model.nodes import Role
+from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes
 
 if TYPE_CHECKING:
@@ -224,6 +225,8 @@ def remove(
     try:
         if client.compare_configuration(module=module).data["difference"]:  # Else farmd does not know these files.
             then = without_farmd(client.module(module).data, _my_copy(client, module))
+            if _takes_orders(config):
+                refuse_without_majority(module, client.status().data["members"])
             _stop(session, client, module, config)
         with modulestore.undone_if_refused(config, module):
             kept = modulestore.remove(config, module)
@@ -233,6 +236,16 @@ def remove(
     except KeyboardInterrupt:
         note(f"farmctl: {module} stays stopped if it is still there: farmctl module start {module} --node all")
         raise
+
+
+def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
+    """Refused if the module could be stopped, but then not removed."""
+    voters = [one for one in members if one["voter"]]
+    away = [one["name"] for one in voters if one["state"] in SILENT]
+    if away and 2 * len(away) >= len(voters):
+        cause = f"a majority of the voters must agree to its removal, and {listed(away)} cannot; it was not stopped"
+        step = "Bring them back. For a server that is lost for good, run `farmctl replace NODE --alone`"
+        raise Refused(f"module {module}", cause, step)
 
 
 def _my_copy(client: Client, module: str) -> Mapping[str, Any]:

@@ -122,7 +122,7 @@ class Mirrors(Part):
         await self._start(config.name)
 
     async def update(self, config: MirrorConfig) -> None:
-        """Save `config` if it has changed. A running agent adopts only a new peer address or arbiter."""
+        """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
         old = self._config(config.name)
         if old != (new := replace(config, directories=old.directories)):
             await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)

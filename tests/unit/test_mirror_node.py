@@ -524,3 +524,20 @@ def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(
         assert agent.comparisons.job is None
 
     asyncio.run(story())
+
+
+def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
+    async def story() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        agent = _agent(tmp_path)
+        agent.config = agent.peer.config = replace(CONFIG, listen=f"127.0.0.1:{port}")
+        agent.peer.listen()
+        save(tmp_path, replace(CONFIG, listen=f"127.0.0.2:{port}"))
+        await AddressWatch(agent, tmp_path)._look()
+        (await asyncio.open_connection("127.0.0.2", port))[1].close()
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("127.0.0.1", port)
+        await agent.peer.close()
+
+    asyncio.run(story())

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError, Refused, error_of
-from farmd.cli.modulefiles import refuse_other_edits, without_farmd
+from farmd.cli.modulefiles import refuse_other_edits, refuse_without_majority, without_farmd
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
@@ -88,3 +88,12 @@ def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: 
     said = without_farmd(DATABASE | {"first_on": first_on}, status)
     assert f"run this on {where}, as the other server never got a copy" in said
     assert "image" not in said
+
+
+def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -> None:
+    def members(*states: str) -> Any:
+        return [{"name": f"node{number}", "voter": True, "state": state} for number, state in enumerate(states, 1)]
+
+    refuse_without_majority("db", members("up", "up", "failed"))
+    with pytest.raises(Refused, match="node2 cannot; it was not stopped"):
+        refuse_without_majority("db", members("up", "failed"))

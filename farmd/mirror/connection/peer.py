@@ -14,6 +14,7 @@ import ssl
 import struct
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from enum import IntEnum
 
 from farmd.base.accepting import Acceptor
@@ -172,12 +173,24 @@ class MirrorPeer:
 
     def listen(self) -> None:
         """Begin to accept connections. Raises OSError."""
-        host, port = address(self.config.listen)
+        self._listen_at(self.config.listen)
+
+    def _listen_at(self, place: str) -> None:
+        host, port = address(place)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._listener = socket.create_server((host, port), family=family, backlog=16)
         self._listener.setblocking(False)
         self._acceptor = Acceptor(self._listener, self._greeted)
         self._acceptor.begin()
+
+    async def move(self, place: str) -> None:
+        """Accept connections at this HOST:PORT instead. Raises OSError; the old place is kept then."""
+        old, acceptor = self._listener, self._acceptor
+        self._listen_at(place)
+        self.config = replace(self.config, listen=place)
+        if old is not None:
+            await acceptor.end(0)
+            old.close()
 
     async def close(self) -> None:
         """Stop listening and calling."""

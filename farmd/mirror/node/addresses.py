@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the peer and the arbiter to new addresses while the agent runs, and checks that the register is not lost.
+"""Follows both nodes and the arbiter to new addresses while the agent runs, and checks that the register is not lost.
 
 If the nodes asked different arbiters, both nodes could become primary. So the secondary changes to the new arbiter
 first, and tells the primary. Then the primary changes, too, and claims the new register
@@ -53,7 +53,10 @@ class AddressWatch:
 
     async def _look(self) -> None:
         agent, new = self._agent, await asyncio.to_thread(load, self._folder)
-        agent.config = agent.peer.config = replace(agent.config, peer=new.peer)
+        if new.listen != agent.config.listen:
+            with contextlib.suppress(OSError):  # The server may not have the address yet.
+                await agent.peer.move(new.listen)
+        agent.config = agent.peer.config = replace(agent.config, listen=agent.peer.config.listen, peer=new.peer)
         now, control, wanted = agent.core.status(), agent.peer.control, new.arbiter
         if control is None:
             self._peer_arbiter = ""
