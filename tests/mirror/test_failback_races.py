@@ -5,16 +5,19 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from farmd.base import handles
+from farmd.mirror.activitylog import journalfile
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
 from farmd.mirror.datapath import beneath
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import mutated
+from tests.mirror.pair import MIRROR
 from tests.mirror.test_failback import poke
 
 pytestmark = pytest.mark.root
@@ -40,8 +43,11 @@ for name in ("_send_names", "_send_linked", "_send_contents", "_send_path", "_se
     hook(round.RoundSender, name)
 hook(contents.FileSender, "send_whole")
 hook(contents.FileSender, "send_differing")
+hook(contents.FileSender, "_send_range")
 hook(inodepaths.InodePaths, "last_seen_path")
 hook(logresync.LogResync, "_forget_sent")
+hook(logresync.LogResync, "_await_applied")
+hook(logresync.LogResync, "_freeze")
 hook(os, "getxattr")
 hook(os, "stat")
 """
@@ -53,8 +59,13 @@ class HookedPair(LogPair):
 
     def __init__(self, scripts: Path, freeze_s: float = 60.0, lines: str = "") -> None:
         self.scripts = scripts
-        with mutated(scripts, f"FOLDER = {str(scripts)!r}\n{HOOKS}\n{lines}"):
+        self._hooks = f"FOLDER = {str(scripts)!r}\n{HOOKS}\n{lines}"
+        with mutated(scripts, self._hooks):
             super().__init__(freeze_s)
+
+    def kill_primary(self) -> None:
+        with mutated(self.scripts, self._hooks):
+            super().kill_primary()
 
     def before(self, function: str, code: str) -> None:
         (self.scripts / function).write_text(code)
@@ -73,6 +84,28 @@ class HookedPair(LogPair):
         self.fail_back()
         self.await_empty_log()
         self.part()
+
+    def fail_over(self, command: str) -> Bitmap:
+        """The primary runs `command` while paired. Its peer never gets that, and takes over. Returns the old log."""
+        self.fail_back()
+        self.await_empty_log()
+        saved = self.pair.base / "saved"
+        subprocess.run(["cp", "-a", self.copy, saved], check=True)
+        subprocess.run(["sh", "-ec", f"cd {self.mount}; {command}"], check=True)
+        self.kill_primary()
+        self.pair.secondary.kill()
+        subprocess.run(["sh", "-ec", f"rm -r {self.copy}/*; cp -a {saved}/. {self.copy}"], check=True)
+        self.backing, self.copy = self.pair.backing, self.pair.copy = self.copy, self.backing
+        theirs = self.log()
+        journalfile.clear(self.journal, MIRROR)
+        self.start()
+        return theirs
+
+    def interrupt(self, function: str, their_log: Bitmap) -> None:
+        """A resync ends just before `function`. The target has got all that was sent until then."""
+        self.before(function, "args[0]._link.flush(); raise OSError(errno.EPIPE, 'interrupted')")
+        with pytest.raises(AssertionError, match="interrupted"):
+            self.fail_back(their_log)
 
     def check(self, their_log: Bitmap | None = None) -> None:
         """A resync, in which all scripts run, makes the copies equal."""
@@ -162,6 +195,74 @@ def test_a_name_that_waits_for_the_next_round_does_not_prove_the_log_wrong(tmp_p
         (pair.mount / "r").rename(pair.mount / "c")
         poke(pair.mount / "a", 5, b"changed")
         pair.check()
+
+
+# ---- large files, of which a directory's mark has only the size compared ----
+
+LOST_CHANGES = [
+    "rm d/a",
+    "mv d/a e/b",
+    "mv d/x d/a",
+    "mv d/a d/t; mv d/x d/a; mv d/t d/x",
+    "ln d/a e/b",
+    "rm d/a; ln d/x d/a",
+    "rm d/a; cp d/x d/a; ln d/a e/b; echo >> e/b; truncate -s -1 e/b",
+    "truncate -s 0 d/a; rm d/a",
+    "rm d/a; echo small > d/a",
+]
+
+
+def large_files(pair: HookedPair) -> None:
+    """`d/a` and `d/x` have the same size and the same modification time."""
+    for folder in "de":
+        (pair.mount / folder).mkdir()
+    for name in "ax":
+        (pair.mount / "d" / name).write_bytes(os.urandom(SIZE))
+        os.utime(pair.mount / "d" / name, ns=(0, 0))
+
+
+@pytest.mark.parametrize("command", LOST_CHANGES)
+def test_a_change_of_large_files_that_the_peer_never_got_is_undone(pair: HookedPair, command: str) -> None:
+    large_files(pair)
+    pair.check(pair.fail_over(command))
+
+
+@pytest.mark.parametrize("command", LOST_CHANGES)
+def test_a_resync_is_interrupted_before_the_contents_of_a_large_file(pair: HookedPair, command: str) -> None:
+    """The target's file may have its full size already."""
+    large_files(pair)
+    theirs = pair.fail_over(command)
+    pair.interrupt("_send_range", theirs)
+    pair.check(theirs)
+
+
+def test_both_nodes_lose_power_after_a_large_file_was_sent(pair: HookedPair) -> None:
+    """The target's disk has the file's size and time, but not its contents."""
+    large_files(pair)
+    theirs = pair.fail_over("rm d/a")
+    pair.interrupt("_freeze", theirs)
+    assert pair.differences() == []
+    poke(pair.copy / "d/a", 0, bytes(SIZE))
+    os.utime(pair.copy / "d/a", ns=(0, 0))
+    pair.kill_primary()
+    pair.start()
+    pair.check(theirs)
+
+
+def test_changed_blocks_do_not_give_another_file_the_right_size(pair: HookedPair) -> None:
+    large_files(pair)
+    theirs = pair.fail_over("rm d/a; echo small > d/a")
+    poke(pair.mount / "d/a", 5, b"changed")
+    pair.interrupt("_await_applied", theirs)
+    pair.check(theirs)
+
+
+def test_large_files_beside_a_changed_name_are_not_compared(pair: HookedPair) -> None:
+    """They may be a database of terabytes. A difference that no log names shows whether the resync has read them."""
+    large_files(pair)
+    theirs = pair.fail_over("rm d/a; touch d/new")
+    poke(pair.copy / "d/x", 5, b"in no log")
+    assert pair.fail_back(theirs)["bytes_moved"] == SIZE
 
 
 # ---- the frozen round ----

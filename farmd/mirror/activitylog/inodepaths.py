@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from farmd.base import handles
-from farmd.mirror.activitylog.extents import Extent, ExtentKind, Place
+from farmd.mirror.activitylog.extents import Extent, ExtentKind, Place, extent_of_name
 from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
@@ -134,8 +134,17 @@ def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool
     return paths, {handle for handle in missing if _stat(root, handle) is not None}
 
 
+def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
+    """The NAME extent of each of these paths at which there is something. Raises OSError."""
+    for path in paths:
+        folder, name = os.path.split(path)
+        with beneath.UnlessGone(*_ELSEWHERE), handles.scoped(beneath.open_below(root, folder, os.O_PATH)) as fd:
+            os.stat(name, dir_fd=fd, follow_symlinks=False)
+            yield extent_of_name(beneath.handle_of(fd, beneath.part_of(root, folder)), name)
+
+
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
-    """None if the inode is gone."""
+    """None if the inode is gone. The kernel also says ESTALE if the disk cannot read the inode."""
     with beneath.UnlessGone(errno.ESTALE):
         return beneath.open_by_handle(root, handle, flags)
     return None

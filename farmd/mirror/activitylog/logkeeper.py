@@ -161,20 +161,20 @@ class LogKeeper:
             self._forget_covered()
 
     def _forget_covered(self) -> None:
-        with self.forgetting() as log:
+        with self.changing_for("the checkpoint") as log:
             if self._covered is None:
                 raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
             log.checkpointed(self._covered)
 
     @contextmanager
-    def forgetting(self) -> Iterator[ActivityLog]:
-        """Like `changing`, but if the journal cannot be written, call `failed` and raise KernelError."""
+    def changing_for(self, what: str) -> Iterator[ActivityLog]:
+        """Like `changing`, but if the journal cannot be written, call `failed` and raise KernelError about `what`."""
         try:
             with self.changing() as log:
                 yield log
         except OSError as error:
             self._failed(f"{_UNWRITABLE}: {reason(error)}")
-            raise KernelError("the checkpoint", _UNWRITABLE, SEE_LOG) from error
+            raise KernelError(what, _UNWRITABLE, SEE_LOG) from error
 
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
         """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.

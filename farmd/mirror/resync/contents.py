@@ -82,7 +82,7 @@ class FileSender:
     def send_differing(self, path: bytes, ranges: list[Range], *, whole: bool = True) -> None:
         """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
 
-        Without ranges, only the size is compared. If it differs, all of the file is compared.
+        Without ranges, only the size is compared. If it differs, the file counts as missing.
 
         `whole`: the target makes the file anew if it lacks it, or if its file has more names. So the ranges must cover
         the file, and its other names must follow. Otherwise the target reports the file as missing.
@@ -109,7 +109,7 @@ class FileSender:
             with FieldsOf("an answer"):
                 size, digests = meta["size"], _by_range(ask.ranges, meta["counts"], theirs)
             if not (ask.ranges or ask.holes) and ask.st.st_size != size and ask.st.st_size:
-                self.send_differing(ask.path, [(0, ask.st.st_size)], whole=ask.whole)
+                self._missing_there(ask.path)
                 return
             self._begin(ask.path, ask.fd, ask.st, whole=ask.whole)
             for offset, length in ask.holes:

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from farmd.base.errors import FarmError, PeerError, reason
-from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind
-from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, names_of
+from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXTENT_BYTES, Bitmap, ExtentKind, Mark
+from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, extents_of_names, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath.native import excludes
@@ -151,6 +151,17 @@ class LogResync:
             work.kept = paths - work.paths
             work.paths |= paths
             work.unknown_names.clear()
+        self._mark(work.paths)
+
+    def _mark(self, paths: set[bytes]) -> None:
+        """Put paths into this node's log before the target changes them.
+
+        The target's own log may not name them again: its file handles do not lead to a file that it has made anew.
+        """
+        if extents := list(extents_of_names(self._root, paths)):
+            with self._keeper.changing_for("the resync") as log:
+                for extent in extents:
+                    log.coarse(extent)
 
     def _take(self) -> None:
         self._round_began = time.monotonic()
@@ -174,7 +185,7 @@ class LogResync:
 
     def _forget_sent(self) -> None:
         self._keeper.await_tally(lambda: not self._link.is_aborted)
-        with self._keeper.forgetting() as log:
+        with self._keeper.changing_for("the resync") as log:
             log.sent()
 
     def _freeze(self) -> None:
@@ -202,13 +213,15 @@ class LogResync:
 def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
     """What the target's own log names, for the primary: as paths, because a file handle is valid on its own node only.
 
-    Files that are gone are left out: the log has the directory that they were in. Raises OSError.
+    Files that are gone are left out: the log has the directory that they were in. A file that is marked as a whole is
+    listed with all its names, because the primary may have another file under any of them. Raises OSError.
     """
     everything: Meta = {"everything": True}
     if bitmap.everything:
         return everything
     places = InodePaths(root, bitmap.last_seen)
     files: dict[bytes, list[Range]] = {}
+    linked: set[bytes] = set()
     try:
         paths, folders = places.paths_and_folders(bitmap.marks)
         for extent, mark in sorted(bitmap.marks.items()):
@@ -219,16 +232,16 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                 os.close(found.fd)
                 if extent.kind is ExtentKind.WHOLE:
                     paths.add(found.path)
+                    if found.st.st_nlink > 1 and stat.S_ISREG(found.st.st_mode):
+                        linked.add(extent.handle)
                 elif not stat.S_ISREG(found.st.st_mode):
                     # Of a directory only the attributes may differ. In `paths`, it would be sent with all below it.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])
                     if extent.kind is ExtentKind.DATA:
-                        mask = extent.full_mask if mark.compare else mark.mask
-                        first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
-                        start = extent.number * BLOCKS_PER_EXTENT + first
-                        ranges.append((start * BLOCK_BYTES, (last - first) * BLOCK_BYTES))
+                        ranges.append(_marked_range(mark))
+        paths |= names_of(root, linked, lambda _: False)[0]
     except (Unfindable, OSError) as error:
         if isinstance(error, OSError) and error.errno != errno.ENAMETOOLONG:
             raise
@@ -238,6 +251,13 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
         "folders": [path.hex() for path in sorted(folders)],
         "files": [[path.hex(), ranges] for path, ranges in sorted(files.items())],
     }
+
+
+def _marked_range(mark: Mark) -> Range:
+    """The bytes of a file from the first to the last block that the mark of a DATA extent names."""
+    mask = mark.extent.full_mask if mark.compare else mark.mask
+    first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
+    return (mark.extent.number * BLOCKS_PER_EXTENT + first) * BLOCK_BYTES, (last - first) * BLOCK_BYTES
 
 
 def _paths(hexes: list[str]) -> set[bytes]:

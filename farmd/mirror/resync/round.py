@@ -142,6 +142,7 @@ class RoundSender:
             cause = "the log says that the peer has this file, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
         self.left.paths.add(path)
+        self._done.add(path)  # Changed blocks would give another file there the right size, while no log names it.
 
     # ---- names ----
 
@@ -151,6 +152,7 @@ class RoundSender:
             self._send_path(path)
         for path in sorted(folders | work.folders):
             self._send_suspect_folder(path)
+        self._files.finish()  # Learn which files the target lacks, before their changed blocks are sent.
 
     def _extents(self) -> Iterable[Extent]:
         return self._batch.fine.keys() | self._batch.suspect.keys()
@@ -191,7 +193,10 @@ class RoundSender:
             self._send_path(join(path, name))
 
     def _send_suspect_folder(self, path: bytes) -> None:
-        """Send the names in a directory and its small files. Subdirectories and large files have their own extents."""
+        """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
+
+        A large file that the target lacks, or has in another size, is left to the next round, which marks it first.
+        """
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
         if names is None:
             return
@@ -208,7 +213,7 @@ class RoundSender:
             if stat.S_ISDIR(st.st_mode):
                 self._link.send(Op.FOLDER, {"p": child.hex(), "expected": True})
             elif stat.S_ISREG(st.st_mode) and st.st_size > SMALL_BYTES and st.st_nlink == 1:
-                self._files.send_differing(child, [])
+                self._files.send_differing(child, [], whole=False)
             else:
                 self._send_path(child)
 
