@@ -53,6 +53,8 @@ bool change_run(struct worker *worker, const struct change_plan *plan)
 		reply(worker, error, NULL, 0);
 		return false;
 	}
+	if (!error && op->last_step)
+		error = op->last_step(worker, op);
 	op_done(worker->fs, op, event_after_io(worker->fs, error)); // EROFS may also come from a change of names
 	return true;
 }

@@ -83,6 +83,8 @@ struct pending {
 	bool durable; // done only when the peer's disk has it
 };
 
+struct worker;
+
 // A request of the kernel whose reply waits for the local file system, and perhaps for the peer.
 struct op {
 	struct pending pending; // inside the op, so that waiting needs no allocation, which could fail
@@ -94,6 +96,9 @@ struct op {
 	atomic_int error;    // -errno of the first step that failed
 	struct inode *entry; // the inode in the reply; if the reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
+	// A last step of a change, or NULL. change_run() calls it without changes_lock, so that a freeze need not wait
+	// for it. 0 or -errno.
+	int (*last_step)(struct worker *worker, struct op *op);
 	bool sync;
 	uint32_t size;
 	char reply[sizeof(struct fuse_entry_out) + sizeof(struct fuse_open_out)];

@@ -183,6 +183,50 @@ static void end_writing(struct mirror *fs, const struct writing *writing)
 	pthread_cond_broadcast(&fs->writings_wake);
 }
 
+// The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
+// node received as secondary, and does not sync them itself. The sync of an excluded file, such as PostgreSQL's
+// postmaster.pid, syncs only that file: the next sync of a replicated file is then the first. 0 or -errno.
+static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool data_only)
+{
+	if (!inode->excluded && !atomic_load(&fs->synced)) {
+		int error = parts_sync(&fs->parts);
+
+		if (error)
+			return error;
+		atomic_store(&fs->synced, true);
+	}
+	return (data_only ? fdatasync(fd) : fsync(fd)) ? -errno : 0;
+}
+
+// The peer starts its sync first, so that both disks work at the same time. `fd` is given back; it may be -errno.
+// 0 or -errno.
+static int sync_both(struct mirror *fs, struct inode *inode, int fd, bool data_only, struct op *op)
+{
+	struct change change = {.frame = {.op = WIRE_SYNC, .flags = data_only ? WIRE_DATA_ONLY : 0},
+				.inode = inode,
+				.op = op,
+				.wait = WAIT_SYNC};
+	int error;
+
+	if (fd < 0)
+		return event_after_io(fs, fd);
+	op->sync = true;
+	if (!data_only)
+		times_send(fs, inode);
+	stream_change(fs, &change);
+	error = event_after_sync(fs, sync_here(fs, inode, fd, data_only));
+	inode_put(inode, fd);
+	return error;
+}
+
+static int sync_written(struct worker *worker, struct op *op)
+{
+	const struct fuse_write_in *in = (const void *)worker->body;
+	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
+
+	return sync_both(worker->fs, inode, inode_open(worker->fs, inode, false), (in->flags & O_SYNC) != O_SYNC, op);
+}
+
 static int write_data(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -191,12 +235,17 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 	int fd = *(int *)context, error;
 	size_t done;
 
+	// The kernel asks for the sync of a write with O_DSYNC or O_SYNC, unless the write is direct and asynchronous.
+	// The request does not tell whether it is asynchronous. The reply then waits for the sync's frame, not the
+	// data's.
+	if (in->flags & O_DIRECT && in->flags & O_DSYNC)
+		op->last_step = sync_written;
 	if (in->write_flags & FUSE_WRITE_KILL_SUIDGID)
 		drop_privileges(worker, inode);
 	{
 		HOLD_READ_LOCK(inode_stripe(fs, inode));
 		begin_writing(fs, &writing);
-		done = write_both(fs, inode, fd, in, op, &error);
+		done = write_both(fs, inode, fd, in, op->last_step ? NULL : op, &error);
 		end_writing(fs, &writing);
 	}
 	inode_put(inode, fd);
@@ -213,47 +262,19 @@ void do_write(struct worker *worker)
 	change_data(worker, inode_of(worker->fs, worker->in->nodeid), in->offset, in->size, write_data);
 }
 
-// The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
-// node received as secondary, and does not sync them itself. The sync of an excluded file, such as PostgreSQL's
-// postmaster.pid, syncs only that file: the next sync of a replicated file is then the first. 0 or -errno.
-static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool data_only)
-{
-	if (!inode->excluded && !atomic_load(&fs->synced)) {
-		int error = parts_sync(&fs->parts);
-
-		if (error)
-			return error;
-		atomic_store(&fs->synced, true);
-	}
-	return (data_only ? fdatasync(fd) : fsync(fd)) ? -errno : 0;
-}
-
-// The peer starts its sync first, so that both disks work at the same time. This function gives `fd` back before it
-// replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is freed. 2. inode_put() uses
-// the freed inode.
+// Gives `fd` back before it replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is
+// freed. 2. inode_put() uses the freed inode.
 static void sync_inode(struct worker *worker, struct inode *inode, int fd)
 {
-	struct mirror *fs = worker->fs;
 	bool data_only = ((const struct fuse_fsync_in *)worker->body)->fsync_flags & FUSE_FSYNC_FDATASYNC;
-	struct op *op = fd < 0 ? NULL : op_new(worker);
-	struct change change = {.frame = {.op = WIRE_SYNC, .flags = data_only ? WIRE_DATA_ONLY : 0},
-				.inode = inode,
-				.op = op,
-				.wait = WAIT_SYNC};
-	int error;
+	struct op *op = op_new(worker);
 
-	if (!op) {
+	if (op) {
+		op_done(worker->fs, op, sync_both(worker->fs, inode, fd, data_only, op));
+	} else {
 		inode_put(inode, fd);
-		reply(worker, fd < 0 ? event_after_io(fs, fd) : -ENOMEM, NULL, 0);
-		return;
+		reply(worker, -ENOMEM, NULL, 0);
 	}
-	op->sync = true;
-	if (!data_only)
-		times_send(fs, inode);
-	stream_change(fs, &change);
-	error = event_after_sync(fs, sync_here(fs, inode, fd, data_only));
-	inode_put(inode, fd);
-	op_done(fs, op, error);
 }
 
 void do_fsync(struct worker *worker)
