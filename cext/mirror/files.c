@@ -101,6 +101,35 @@ static void send_data(struct mirror *fs, struct inode *inode, uint64_t offset, c
 	}
 }
 
+static bool overlaps(const struct writing *one, const struct writing *list)
+{
+	while (list && (list->inode != one->inode || list->end <= one->offset || one->end <= list->offset))
+		list = list->next;
+	return list;
+}
+
+// Waits until no other worker writes any of these bytes. The kernel does not keep asynchronous O_DIRECT writes apart.
+// Without this: 1. Two writes are sent as A, B. 2. They are made here as B, A, and the copies differ.
+static void begin_writing(struct mirror *fs, struct writing *writing)
+{
+	HOLD_LOCK(&fs->writings_lock);
+	while (overlaps(writing, fs->writings))
+		pthread_cond_wait(&fs->writings_wake, &fs->writings_lock);
+	writing->next = fs->writings;
+	fs->writings = writing;
+}
+
+static void end_writing(struct mirror *fs, const struct writing *writing)
+{
+	struct writing **at = &fs->writings;
+
+	HOLD_LOCK(&fs->writings_lock);
+	while (*at != writing)
+		at = &(*at)->next;
+	*at = writing->next;
+	pthread_cond_broadcast(&fs->writings_wake);
+}
+
 // The local write failed, but the peer has the data already. Sends the peer what the local file really holds.
 static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t offset, size_t size)
 {
@@ -136,6 +165,7 @@ static bool has_little_room(int fd)
 static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const struct fuse_write_in *in, struct op *op,
 			 int *error)
 {
+	struct writing writing = {.inode = inode, .offset = in->offset, .end = in->offset + in->size};
 	const char *data = (const char *)(in + 1);
 	// On a nearly full disk write locally first, because the peer's disk is often full, too. Otherwise: 1. The peer
 	// gets a write that fails here. 2. The peer waits for room for that write, and never reaches the frames that
@@ -143,44 +173,24 @@ static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const s
 	bool here_first = has_little_room(fd);
 	size_t done;
 
+	HOLD_READ_LOCK(inode_stripe(fs, inode));
+	begin_writing(fs, &writing);
 	if (!here_first)
 		send_data(fs, inode, in->offset, data, in->size, op);
 	done = write_fully(fd, data, in->size, in->offset);
 	*error = event_after_io(fs, done < in->size ? -errno : 0);
 	if (here_first)
 		send_data(fs, inode, in->offset, data, done, op);
-	else if (*error)
+	end_writing(fs, &writing);
+	if (*error && !here_first) {
+		// Waits for all writes to the file. Else: 1. Another worker sends a write that makes the file longer.
+		// 2. This worker sends the old size, and the peer cuts that write off.
+		writing = (struct writing){.inode = inode, .end = UINT64_MAX};
+		begin_writing(fs, &writing);
 		mend_peer(fs, inode, fd, in->offset, in->size);
+		end_writing(fs, &writing);
+	}
 	return done;
-}
-
-static bool overlaps(const struct writing *one, const struct writing *list)
-{
-	while (list && (list->inode != one->inode || list->end <= one->offset || one->end <= list->offset))
-		list = list->next;
-	return list;
-}
-
-// Waits until no other worker writes any of these bytes. The kernel does not keep asynchronous O_DIRECT writes apart.
-// Without this: 1. Two writes are sent as A, B. 2. They are made here as B, A, and the copies differ.
-static void begin_writing(struct mirror *fs, struct writing *writing)
-{
-	HOLD_LOCK(&fs->writings_lock);
-	while (overlaps(writing, fs->writings))
-		pthread_cond_wait(&fs->writings_wake, &fs->writings_lock);
-	writing->next = fs->writings;
-	fs->writings = writing;
-}
-
-static void end_writing(struct mirror *fs, const struct writing *writing)
-{
-	struct writing **at = &fs->writings;
-
-	HOLD_LOCK(&fs->writings_lock);
-	while (*at != writing)
-		at = &(*at)->next;
-	*at = writing->next;
-	pthread_cond_broadcast(&fs->writings_wake);
 }
 
 // The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
@@ -231,7 +241,6 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 {
 	struct mirror *fs = worker->fs;
 	const struct fuse_write_in *in = (const void *)worker->body;
-	struct writing writing = {.inode = inode, .offset = in->offset, .end = in->offset + in->size};
 	int fd = *(int *)context, error;
 	size_t done;
 
@@ -242,12 +251,7 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 		op->last_step = sync_written;
 	if (in->write_flags & FUSE_WRITE_KILL_SUIDGID)
 		drop_privileges(worker, inode);
-	{
-		HOLD_READ_LOCK(inode_stripe(fs, inode));
-		begin_writing(fs, &writing);
-		done = write_both(fs, inode, fd, in, op->last_step ? NULL : op, &error);
-		end_writing(fs, &writing);
-	}
+	done = write_both(fs, inode, fd, in, op->last_step ? NULL : op, &error);
 	inode_put(inode, fd);
 	times_note(fs, inode);
 	*(struct fuse_write_out *)op->reply = (struct fuse_write_out){.size = (uint32_t)done};
