@@ -77,7 +77,7 @@ struct pending {
 	struct pending *next;
 	struct op *op; // the operation whose reply waits for this frame, or NULL. It contains this struct
 	uint64_t seq;
-	uint64_t sent_ns;
+	uint64_t since_ns;   // when the frame was queued; in `syncs`: when the peer said that it has the frame
 	uint64_t checkpoint; // in a checkpoint's frame: number of the last event that it covers; else 0
 	uint32_t bytes;
 	bool durable; // done only when the peer's disk has it

@@ -85,6 +85,7 @@ static void take_applied(struct mirror *fs, uint64_t seq, struct pending ***done
 		fs->lag_bytes -= pending->bytes;
 		fs->lag_frames--;
 		if (pending->durable && (pending->op || pending->checkpoint)) {
+			pending->since_ns = fs->heard_ns; // the time in the network does not count against the disk
 			pending->next = fs->syncs;
 			fs->syncs = pending;
 			continue;
@@ -218,7 +219,7 @@ void *peer_acks(void *context)
 // peer's last answer (`last_ns`), whichever is later. So a peer behind a slow network that makes progress is not lost.
 static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint64_t now)
 {
-	uint64_t since = !pending ? now : pending->sent_ns > last_ns ? pending->sent_ns : last_ns;
+	uint64_t since = !pending ? now : pending->since_ns > last_ns ? pending->since_ns : last_ns;
 
 	return now > since ? now - since : 0;
 }
@@ -229,8 +230,8 @@ static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 	uint64_t longest = silent_ns(fs->first, fs->progress_ns, now);
 
 	for (const struct pending *each = fs->syncs; each; each = each->next)
-		if (now > each->sent_ns && now - each->sent_ns > longest)
-			longest = now - each->sent_ns;
+		if (now > each->since_ns && now - each->since_ns > longest)
+			longest = now - each->since_ns;
 	// Also count how long the peer has waited for room on its disk, even in mode async, where no change waits for
 	// an answer.
 	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_ns > longest)

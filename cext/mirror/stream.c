@@ -149,7 +149,7 @@ static bool must_wait(const struct mirror *fs, enum wait_for wait)
 // Makes `op` wait until the peer has acknowledged `pending`, or until it is decided how to go on without the peer.
 static void await(struct mirror *fs, struct pending *pending, struct op *op)
 {
-	pending->sent_ns = steady_ns();
+	pending->since_ns = steady_ns();
 	pending->op = op;
 	if (op) {
 		atomic_fetch_add(&op->waits, 1);
