@@ -162,6 +162,15 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 	}
 }
 
+// `code` is the errno of the read, or 0 at the end of the stream. stream_lock held.
+static void take_end(struct mirror *fs, int code)
+{
+	char why[160];
+
+	snprintf(why, sizeof(why), "the connection to the peer broke: %s", strerror(code));
+	drop_peer(fs, code ? code : ECONNRESET, code ? why : "the peer closed the connection");
+}
+
 // Reads the acknowledgements that have arrived. 1, 0 if there was none, -1 when the connection is over.
 static int read_acks(struct mirror *fs)
 {
@@ -176,7 +185,7 @@ static int read_acks(struct mirror *fs)
 	{
 		HOLD_LOCK(&fs->stream_lock);
 		if (got <= 0)
-			drop_peer(fs, got ? (int)-got : ECONNRESET, "the peer closed the connection");
+			take_end(fs, (int)-got);
 		for (fs->ack_have += got > 0 ? (size_t)got : 0; fs->ack_have - at >= sizeof(struct ack);
 		     at += sizeof(struct ack)) {
 			struct ack ack;

@@ -202,8 +202,12 @@ ssize_t tls_receive(struct mirror_tls *tls, void *buffer, size_t size)
 		case SSL_ERROR_ZERO_RETURN:
 			result = 0;
 			break;
+		case SSL_ERROR_SYSCALL:
+			// Neither node sends close_notify. A stream that is cut short is still a prefix of the changes.
+			result = -tls->buffer.read_error;
+			break;
 		default:
-			result = -ECONNRESET;
+			result = -EBADMSG;
 		}
 	}
 	// Sends the answer to a key update, if OpenSSL made one. If that fails, the peer's last messages can still be

@@ -36,7 +36,8 @@ static int read_bio(BIO *bio, char *data, int size)
 		do
 			got = recv(buffer->fd, buffer->in.data, ROOM, MSG_DONTWAIT);
 		while (got < 0 && errno == EINTR);
-		if (got < 0 && errno == EAGAIN)
+		buffer->read_error = got < 0 ? errno : 0;
+		if (buffer->read_error == EAGAIN)
 			BIO_set_retry_read(bio);
 		if (got <= 0)
 			return (int)got;

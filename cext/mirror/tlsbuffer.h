@@ -12,6 +12,7 @@
 
 struct tls_buffer {
 	int fd;
+	int read_error; // errno of the last read from the socket; 0 also at the end of the stream
 	BIO_METHOD *method;
 	struct {
 		char *data;

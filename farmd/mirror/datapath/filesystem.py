@@ -362,7 +362,7 @@ def receive(
 ) -> tuple[int, str]:
     """Apply the primary's changes from `fd` below `backing`, until the stream ends or `stop_fd` becomes readable.
 
-    Returns an errno and a reason, or 0 and "" if nothing failed. Under TLS a primary that closes gives ECONNRESET.
+    Returns an errno and a reason, or 0 and "" if nothing failed.
 
     The stream ends if it touches what `excluded` names. If this node's disk fails a write, the file `untrusted` is made
     in `receiver_folder` before the primary is told.
