@@ -8,26 +8,30 @@ import errno
 import mmap
 import os
 import resource
+import select
+import socket
 import struct
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from farmd.base.handles import scoped
+from tests.mirror.certificates import make_credentials
 from tests.mirror.operations import name_fd
-from tests.mirror.pair import EngineError, EngineProcess, Pair
+from tests.mirror.pair import EngineError, EngineProcess, Pair, connected
 from tests.mirror.test_memory import preload_library
 from tests.mirror.trees import differences
 from tests.mirror.writing import until
 
 pytestmark = pytest.mark.root
 LATE = 0
+LATE_S = 1.0  # as in mishaps.c
 
 
 @dataclass(frozen=True)
@@ -170,6 +174,82 @@ def test_overlapping_writes_have_the_same_order_on_both_nodes(pair: Pair, mishap
         mishaps.wait()
         begin(b"B")
     assert [(each / "file").read_bytes()[:1] for each in (pair.backing, pair.copy)] == [b"B", b"B"]
+
+
+@pytest.mark.parametrize("node", ["primary", "secondary"])
+@pytest.mark.parametrize(("flag", "call"), [(os.O_DSYNC, "fdatasync"), (os.O_SYNC, "fsync")])
+def test_an_asynchronous_write_waits_for_the_sync_that_it_asks_for(
+    pair: Pair, mishaps: Mishaps, node: str, flag: int, call: str
+) -> None:
+    pair.join()
+    (pair.mount / "file").write_bytes(bytes(4096))
+    with scoped(os.open(pair.mount / "file", os.O_RDWR | os.O_DIRECT | flag)) as fd:
+        mishaps.order(getattr(pair, node), call, LATE)
+        began = time.monotonic()
+        with _writing_asynchronously(fd) as begin:
+            begin(b"A")
+        assert os.listdir(mishaps.folder) == []
+        assert time.monotonic() - began >= LATE_S
+
+
+@pytest.mark.parametrize(("flags", "syncs"), [(os.O_DSYNC, 1), (os.O_DIRECT, 0)])
+def test_other_writes_get_no_sync_of_their_own(pair: Pair, mishaps: Mishaps, flags: int, syncs: int) -> None:
+    """The kernel asks for the sync of a write through the page cache. Image mode writes with O_DIRECT alone."""
+    (pair.mount / "file").write_bytes(bytes(4096))
+    with scoped(os.open(pair.mount / "file", os.O_RDWR | flags)) as fd, _writing_asynchronously(fd) as begin:
+        for thread in ("mirror-fuse", "any"):  # Each sync takes one order.
+            mishaps.order(pair.primary, "fdatasync", LATE, thread)
+        begin(b"A")
+    assert len(os.listdir(mishaps.folder)) == 2 - syncs
+
+
+def test_a_write_that_fails_does_not_cut_off_what_another_write_appends(pair: Pair, mishaps: Mishaps) -> None:
+    """The first write fails when the peer has the second one, and the local file does not have it yet."""
+    pair.join()
+    (pair.mount / "file").write_bytes(bytes(4096))
+    with scoped(os.open(pair.mount / "file", os.O_RDWR | os.O_DIRECT)) as fd, _writing_asynchronously(fd) as begin:
+        mishaps.order(pair.primary, "pwrite", -errno.ENOSPC)
+        begin(b"A")
+        mishaps.wait()
+        time.sleep(LATE_S / 3)
+        mishaps.order(pair.primary, "pwrite", LATE)
+        with (pair.mount / "file").open("ab") as file:
+            file.write(b"appended")
+    pair.await_acks()
+    assert [(each / "file").read_bytes() for each in (pair.backing, pair.copy)] == [bytes(4096) + b"appended"] * 2
+
+
+def _carry_slowly(primary: socket.socket, secondary: socket.socket) -> None:
+    """A network that brings the secondary at most 1.3 MB a second, until one end closes."""
+    with primary, secondary, suppress(OSError):
+        while True:
+            for source in select.select([primary, secondary], [], [])[0]:
+                if not (data := source.recv(1 << 16)):
+                    return
+                (secondary if source is primary else primary).sendall(data)
+            time.sleep(0.05)
+
+
+def test_the_time_that_a_sync_spends_in_the_network_does_not_count_against_the_peers_disk(mishaps: Mishaps) -> None:
+    """The sync arrives after more than three times `peer_ms`."""
+    with ThreadPoolExecutor() as threads, Pair(ack="barrier", peer_ms=2000) as pair:
+        (ours, near), (far, theirs) = connected(), connected()
+        threads.submit(_carry_slowly, near, far)
+        pair.join(ends=(ours, theirs))
+        mishaps.order(pair.secondary, "fdatasync", LATE)
+        with scoped(os.open(pair.mount / "file", os.O_RDWR | os.O_CREAT)) as fd:
+            os.write(fd, os.urandom(9 << 20))
+            syncing = threads.submit(os.fdatasync, fd)
+            until("it is synced or suspended", lambda: syncing.done() or _is_undecided(pair))
+            assert not _is_undecided(pair), pair.primary.events
+            syncing.result()
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_a_connection_that_fails_is_not_called_closed(pair: Pair, mishaps: Mishaps, tmp_path: Path, tls: bool) -> None:
+    pair.join(make_credentials(tmp_path / "keys") if tls else None)
+    mishaps.order(pair.primary, "recv", errno.ETIMEDOUT, "mirror-acks")
+    assert pair.primary.wait_for("lost")["text"] == "the connection to the peer broke: Connection timed out"
 
 
 def test_a_file_without_a_name_gets_none_after_a_peer_is_attached(pair: Pair) -> None:

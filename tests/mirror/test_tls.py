@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.certificates import make_credentials
-from tests.mirror.pair import EngineError, Pair
+from tests.mirror.pair import EngineError, Pair, connected
 from tests.mirror.trees import differences
 
 pytestmark = pytest.mark.root
@@ -65,6 +65,22 @@ def test_a_connection_that_is_over_leaves_nothing_behind(tmp_path: Path) -> None
             engines = (pair.primary, pair.secondary)
             counts.append([len(os.listdir(f"/proc/{each.process.pid}/fd")) for each in engines])
         assert counts[1:] == counts[1:2] * 3
+
+
+def test_a_connection_that_the_primary_closes_did_not_break(tmp_path: Path) -> None:
+    with Pair() as pair:
+        pair.join(make_credentials(tmp_path / "keys"))
+        pair.await_acks()
+        pair.primary.do("detach")
+        assert pair.secondary.wait_for("ended")["code"] == 0
+
+
+def test_a_damaged_record_is_not_taken_for_the_end_of_the_connection(tmp_path: Path) -> None:
+    ours, theirs = connected()
+    with Pair() as pair, theirs.dup() as wire:
+        pair.join(make_credentials(tmp_path / "keys"), (ours, theirs))
+        wire.sendall(b"\x17\x03\x03\x00\x20" + bytes(32))
+        assert pair.primary.wait_for("lost")["text"] == "the connection to the peer broke: Bad message"
 
 
 @pytest.mark.parametrize("wrong", ["another mirror's authority", "another node's name"])
