@@ -24,6 +24,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Any
 
+import h11
 import uvicorn
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp
@@ -36,6 +37,7 @@ from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, reaso
 OWN, ANYBODY = 0o117, 0o111
 """The umask of a socket: mode 0660 for root and its group, or 0666 for every user of this server."""
 _HANDSHAKE_S = 5.0
+_MOST_HEADERS, _MOST_HEAD_BYTES = 100, 16 << 10
 _BEGIN_S = 0.01
 """When the server stops, connections that it has just accepted get this long to be let in."""
 _PASSED_ON = "FARMD_LISTENERS"
@@ -127,12 +129,27 @@ def _is_no_cut(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError | ClientDisconnect))
 
 
+class _StrangersParser(h11.Connection):
+    """Refuses requests that are cheap to send and dear to parse: those with many headers, or in many small chunks."""
+
+    def next_event(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
+        head = self.trailing_data[0].partition(b"\r\n\r\n")[0] if self.their_state is h11.IDLE else b""
+        if len(head) > _MOST_HEAD_BYTES or head.count(b"\n") > _MOST_HEADERS:
+            raise h11.RemoteProtocolError("too many or too long headers")
+        event = super().next_event()
+        if isinstance(event, h11.Request) and b"transfer-encoding" in dict(event.headers):
+            raise h11.RemoteProtocolError("a body needs Content-Length")
+        return event
+
+
 class _Connection(H11Protocol):
     """A client's connection. It ends itself when it exceeds its limits."""
 
     def __init__(self, config: uvicorn.Config, state: ServerState, limits: ClientLimits | None) -> None:
         super().__init__(config, state, {})
         self._limits = limits
+        if limits is not None:
+            self.conn = _StrangersParser(h11.SERVER)
         self._end: asyncio.TimerHandle | None = None
         self._seen: object = None
         self.caller = ""

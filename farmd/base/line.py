@@ -55,6 +55,8 @@ class Line:
         self._waiting: dict[int, asyncio.Future[Message | FarmError]] = {}
         self.lost = asyncio.Event()
         """Set once the process at the other end is gone."""
+        self.answers = 0
+        """How many answers have come, also those that came too late."""
 
     @property
     def pid(self) -> int:
@@ -89,6 +91,7 @@ class Line:
                 if "event" in message:
                     on_event(message["event"])
                     continue
+                self.answers += 1
                 waiting = self._waiting.get(message["n"])
                 if waiting is not None and not waiting.done():
                     waiting.set_result(opened(message))

@@ -3,12 +3,27 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import select
 import sys
 from contextlib import suppress
 
 from farmd.base.clock import utc_text
+
+
+class _ToLog(logging.Handler):
+    def __init__(self, node: str) -> None:
+        super().__init__(logging.WARNING)
+        self._node = node
+
+    def emit(self, record: logging.LogRecord) -> None:
+        log(self._node, record.name, self.format(record))
+
+
+def log_libraries(node: str) -> None:
+    """Pass the warnings of `logging` to `log`. Its own handlers would wait for a reader that hangs."""
+    logging.lastResort = _ToLog(node)
 
 
 def log(node: str, event: str, text: str) -> None:

@@ -171,17 +171,13 @@ class KeptProcess:
             return self._line
 
     async def _end_if_it_hangs(self, line: Line) -> None:
-        missed = 0
+        missed, answers = 0, line.answers
         while not await is_set_within(line.lost, to_next(_EVERY_S)):
-            try:
+            with suppress(FarmError):  # A refusal is an answer too.
                 await line.ask("pulse", within_s=_ANSWER_S)
-            except TimedOut:
-                missed += 1
-            except FarmError:
-                missed = 0  # A refusal is an answer too.
-            else:
-                missed = 0
-            self.hangs = missed >= _MISSES
+            # A late answer counts as well: it may be farmd that is slow, each time.
+            missed, answers = missed + 1 if line.answers == answers else 0, line.answers
+            self.hangs = missed >= _MISSES and not line.lost.is_set()
             # A process that waits for its disk cannot be killed, and goes on when the disk answers.
             if self.hangs and state_of(line.pid) != "D":
                 self._tell("hangs", f"{self._name} does not answer; ending its process {line.pid}")

@@ -17,7 +17,7 @@ from farmd import __version__
 from farmd.access.authenticator import Authenticator
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError, KernelError, Refused
-from farmd.base.log import log
+from farmd.base.log import log, log_libraries
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.servicemanager import tell_systemd
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
@@ -84,6 +84,7 @@ nodes have it. To take the server out of the farm use `farmctl leave`."""
 def main() -> None:
     """Entry point of the console script `farmd`."""
     arguments = _parse(sys.argv[1:])
+    log_libraries("farmd")
     try:
         if arguments.purge:
             _purge(_load(arguments)[0].config)

@@ -17,6 +17,7 @@ from starlette.routing import Route
 
 from farmd.base.accepting import BACKLOG
 from farmd.base.httpd import ClientLimits, HttpServer
+from farmd.base.log import log_libraries
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.base.servicemanager import show_life
 from farmd.client import network_socket
@@ -72,6 +73,7 @@ def main() -> None:
         help="farmd's API socket; the one for requests from the network is beside it",
     )
     arguments = parser.parse_args()
+    log_libraries("farm-web")
     asyncio.run(_serve(arguments.folder, arguments.socket))
 
 

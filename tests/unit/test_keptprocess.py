@@ -43,3 +43,31 @@ def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_end
 
     asyncio.run(hang())
     assert told == ["found"], "this very process would have been killed"
+
+
+def test_a_process_whose_answers_all_come_late_does_not_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So it looks to a farmd whose own loop is slow. Ending a healthy engine would reset connections."""
+    monkeypatch.setattr(keptprocess, "_EVERY_S", 0.05)
+    monkeypatch.setattr(keptprocess, "_ANSWER_S", 0.0)
+    monkeypatch.setattr(keptprocess, "state_of", lambda _: "D")  # Else a mistake would kill this very process.
+    hangs, path = list[bool](), tmp_path / "socket"
+
+    async def watch() -> None:
+        asked = asyncio.Event()
+
+        async def answer() -> dict[str, Any]:
+            hangs.append(process.hangs)
+            if len(hangs) > 6:
+                asked.set()
+            return {}
+
+        server = LineServer(path, lambda *_: answer())
+        await server.start()
+        process = KeptProcess("db", path, LastingProcess("", "", ()), PlainProcesses(), print, print, "")
+        await process.find(10)
+        await asyncio.wait_for(asked.wait(), 30)
+        process.hang_up()
+        await server.close()
+
+    asyncio.run(watch())
+    assert not any(hangs)

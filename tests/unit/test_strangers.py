@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 import json
 import ssl
+import subprocess
+import sys
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -291,3 +293,40 @@ def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
 
     assert asyncio.run(check()).startswith(b"HTTP/1.1 200")
     assert not [one for one in caplog.records if one.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",
+        b"Transfer-Encoding: chunked\r\n\r\nzz\r\n\r\n",
+        b"a: b\r\n" * 101 + b"\r\n",
+        b"Accept: " + b"," * 20_000 + b"\r\n\r\n",
+    ],
+    ids=["chunks", "a bad chunk", "many headers", "a long header"],
+)
+def test_a_request_that_is_dear_to_parse_is_refused_without_a_word_in_the_log(
+    caplog: pytest.LogCaptureFixture, rest: bytes
+) -> None:
+    async def check() -> bytes:
+        async with slow_site(ClientLimits()) as port:
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n" + rest)
+            answer = await reader.read()
+            writer.close()
+            return answer
+
+    assert asyncio.run(check()).startswith(b"HTTP/1.1 400")
+    assert not [one for one in caplog.records if one.levelname == "ERROR"]
+
+
+def test_a_librarys_warning_does_not_wait_for_a_log_that_nobody_reads() -> None:
+    lines = (
+        "import logging; from farmd.base.log import log_libraries; log_libraries('n')\n"
+        "for _ in range(99): logging.getLogger('x').error('e' * 3000)"
+    )
+    with subprocess.Popen([sys.executable, "-c", lines], stderr=subprocess.PIPE) as process:
+        try:
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
