@@ -66,7 +66,8 @@ start without the option joins again.
 _ORDERED = "--as-ordered"
 """farmd restarts with this option after the files were applied or reloaded, or a view put them in force."""
 _LAST_WORDS = {
-    Ending.STOPPED: "stopped; the engine serves on, and after 30 s other nodes take this node's new clients",
+    Ending.STOPPED: "stopped; the engine serves on. After 30 s other nodes take this node's new clients; "
+    "after 90 s it may leave the farm, which ends its connections",
     Ending.LEFT: "this node has left the farm",
     Ending.RELOAD: "starting again with the configuration as it is now",
 }
@@ -75,7 +76,8 @@ _DESCRIPTION = """The daemon of this server: its part in the farm, its mirrors.
 Without a farm.toml, or with one that has only a [node] table, the server is in no farm.
 
 SIGTERM ends this process only: the filter stays attached and the engine serves on, so that farmd can be restarted under
-traffic. If farmd is not back after 30 seconds, the other nodes take this node's new clients.
+traffic. If farmd is not back after 30 seconds, the other nodes take this node's new clients. A minute later this node
+leaves the farm, which ends its connections.
 
 SIGHUP (or `farmctl reload`) makes farmd read farm.toml again. A change outside of [node] comes into force when all
 nodes have it. To take the server out of the farm use `farmctl leave`."""

@@ -300,8 +300,8 @@ def _member_problems(
         yield ProblemData(
             severity="error" if member["state"] == MemberState.FAILED else "warning",
             text=f"{member['name']} is {member['state']}",
-            next_step=f"Check that {member['name']} is on and that farmd runs there, and that no firewall blocks "
-            f"UDP port {config.port} between the nodes",
+            next_step=f"Check that {member['name']} is on and that farmd runs there, that its farm.toml has this "
+            f"server's address, and that no firewall blocks UDP port {config.port} between the nodes",
         )
     if member["state"] == MemberState.LEFT:
         do_without = "" if is_needed else f". To do without it: farmctl remove {member['name']}"

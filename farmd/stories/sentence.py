@@ -267,15 +267,21 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if cut:
         # The lost nodes counted up to 5 s before their end.
         text += f" About {cut} connections had to be made anew." if cut > 1 else " 1 connection had to be made anew."
-    if knocked:
+    if _were_unfit(draft, moments):  # The time counts from the node's report, not from the fault.
+        text += " Clients may have waited for some seconds before, until the fault was noticed."
+    elif knocked:
         text += f" {knocked} new client{'s' * (knocked > 1)} waited up to {span(waited_ms)}."
     return StoryText(cause, text, waited_ms, budget)
+
+
+def _were_unfit(draft: Draft, moments: Sequence[Moment]) -> bool:
+    return any(one.kind == "member.failed" and one.member in draft.nodes and one.data.get("unfit") for one in moments)
 
 
 def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
     """What the lost nodes say themselves, once they can; until then, what the others saw."""
     lost = listed(draft.nodes)
-    if any(one.kind == "member.failed" and one.member in draft.nodes and one.data.get("unfit") for one in moments):
+    if _were_unfit(draft, moments):
         return f"clients could not reach {lost}"
     return _confession(draft, moments) or f"{lost} fell silent"
 

@@ -86,6 +86,15 @@ def test_a_node_that_was_left_out_of_the_view_is_no_holder() -> None:
     assert {node for layer in layers for node in layer} == {N0, NOBODY}
 
 
+def test_an_unfit_node_that_is_left_out_claims_no_connections() -> None:
+    """Otherwise the new owners would drop the segments of its clients instead of resetting them."""
+    play = Playbook()
+    play.serving()
+    play.node._state.unfit = True
+    play.receive(N0, Propose(view(2, ALL - {N2}, view(1)), False, ()))
+    assert [planes.claims for planes in play.node._state.planes] == [0]
+
+
 def test_other_farms_have_routes_for_a_delivery_that_comes() -> None:
     play = Playbook()
     play.serving()

@@ -702,3 +702,15 @@ def test_a_cause_of_several_lines_is_no_header_of_the_mail() -> None:
     story = cast(StoryData, {**STORY, "text": "web moved because: no\r\nBcc: evil@example.com"})
 
     assert ["could not be sent" in str(error) for error in send(notify, "shop", story)] == [True]
+
+
+def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
+    """A node believes in a lost route only after 5 s, and the others count from its report."""
+    events = lost(0, cut=0)
+    events[1]["data"]["unfit"] = True
+    book, moments = hear("node2", events)
+
+    text = tell(book.drafts[0], moments).text
+
+    assert "waited up to" not in text
+    assert text.endswith("Clients may have waited for some seconds before, until the fault was noticed.")

@@ -86,7 +86,8 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     config = state.configs.get(view.config_id)
     planes = planes_under(state, config)
     shares = view.shares(state.me, state.plane_of) if config else (0,) * len(planes)
-    keep_nothing = state.leaving or (state.alone and state.me not in view.members)
+    # An unfit node that is left out gets no lease. If it kept its connections, the new owners would not reset them.
+    keep_nothing = state.leaving or ((state.alone or state.unfit) and state.me not in view.members)
     kept = tuple(
         CLOSED if keep_nothing else release(group, share) for group, share in zip(planes, shares, strict=True)
     )  # fmt: skip
