@@ -162,7 +162,7 @@ class _Mirrors(Mirrors):
 class AgentLine:
     """Stands in for the `Line` from farmd to the agent."""
 
-    pid = 0
+    pid = answers = 0
 
     def __init__(self, its: SimAgent) -> None:
         self._agent, self.lost = its, asyncio.Event()
@@ -177,7 +177,9 @@ class AgentLine:
         self._agent.on_event = partial(running().call_soon, on_event)  # type: ignore[assignment]
 
     async def ask(self, what: str, *, within_s: float, **arguments: Any) -> Mapping[str, Any]:
-        return await call(self._agent.process, partial(self._agent.answer, what, arguments), within_s)
+        answer = await call(self._agent.process, partial(self._agent.answer, what, arguments), within_s)
+        self.answers += 1
+        return answer
 
     def end(self) -> None:
         server = self._agent.server
