@@ -32,12 +32,14 @@ struct checksum_options {
 	int root_fd; // the directory to compare
 	int in_fd;   // the connection; may be the same as out_fd
 	int out_fd;
-	int report_fd;		 // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
-	const char *memo_path;	 // this side's memo; NULL: none, so everything is read
-	const char *before_path; // the target empties this file durably before its first change; NULL: none
-	const char *excluded;	 // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
-	uint32_t mode;		 // the target decides; the source ignores mode, reads, resume and probe_bytes
-	uint32_t reads;		 // enum checksum_reads
+	int report_fd;	       // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
+	const char *memo_path; // this side's memo; NULL: none, so everything is read
+	// A file that says that the copy is still as before the resync. The target empties it durably before its first
+	// change. NULL: none.
+	const char *before_path;
+	const char *excluded; // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
+	uint32_t mode;	      // the target decides; the source ignores mode, reads, resume and probe_bytes
+	uint32_t reads;	      // enum checksum_reads
 	uint32_t threads;
 	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
 	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says

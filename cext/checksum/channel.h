@@ -22,7 +22,7 @@ enum frame_type {
 	FRAME_LIST,    // u32 request, string folder
 	FRAME_SEGMENT, // see message.h
 	FRAME_PROBE,   // u32 bytes
-	FRAME_COMMIT,  // the target is equal and on its disk: keep your memo
+	FRAME_COMMIT,  // all that the target has made equal is on its disk: keep your memo
 	FRAME_BYE,
 	// source to target
 	FRAME_FOLDER,	   // string folder, u64 inode, u64 names, digest sum, u8 flags

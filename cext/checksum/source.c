@@ -359,8 +359,9 @@ static int converse(struct source *source)
 			source->run.progress->phase = 4;
 			return 0;
 		default:
-			return run_fail(&source->run, EPROTO,
-					"the peer sent invalid data: a message that only the sending node may send");
+			return run_fail(
+			    &source->run, EPROTO,
+			    "the peer sent invalid data: a message that the node to copy from does not expect");
 		}
 	}
 }

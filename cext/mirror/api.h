@@ -35,7 +35,7 @@ enum mirror_event_kind {
 	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again
 	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the copies were equal, and later changes go to both
 	MIRROR_EVENT_DISK_FAILED,     // this node's disk failed; text = why
-	MIRROR_EVENT_SLOW	      // changes wait for the peer's disk, which is slow or full
+	MIRROR_EVENT_SLOW	      // changes wait for the peer: its disk is slow or full, or it is silent
 };
 
 // The file handle of an inode. The low 16 bits of `type` are the file system's type of handle. The bits above are the
@@ -75,7 +75,7 @@ struct mirror_stats {
 	uint64_t lag_bytes;  // sent to the peer, and not applied there yet
 	uint64_t lag_frames; // the same in frames
 	uint64_t waiting;    // operations that wait for the peer
-	uint64_t stalls;     // how often changes waited long for the disk of a peer that was alive
+	uint64_t stalls;     // how often changes waited long for the peer
 	uint64_t write_us;   // moving averages: how long changes, and syncs, took until they were answered
 	uint64_t sync_us;
 };
@@ -171,7 +171,7 @@ struct receiver_config {
 };
 
 struct receiver_result {
-	int code;     // errno; 0 if the primary closed a stream without TLS, or `stop_fd` ended a wait for frames
+	int code;     // errno; 0 if the stream ended between two frames, or `stop_fd` ended a wait for frames
 	uint64_t seq; // the last frame that was applied
 	char text[160];
 };

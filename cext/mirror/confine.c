@@ -81,6 +81,7 @@ static int replace_with_copy(int fd)
 // Unless `fd` is a pipe or a socket, makes it refer to `empty`. A regular file that was open for reading and writing
 // stays open in a mapping that allows no access: so the process still holds the agent's lock (flock). The process
 // cannot change the file, or unlock it for the agent. By munmap() it can give up only its own share of the lock.
+// A restarted agent waits for that lock, so it cannot use the directory while this process may still write there.
 static int give_up(int fd, int empty)
 {
 	struct statfs fs;

@@ -263,7 +263,7 @@ static void watch_peer(struct mirror *fs)
 	if (silent > limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
-		drop_peer(fs, ETIMEDOUT, full ? full : "the peer's disk has written nothing for too long");
+		drop_peer(fs, ETIMEDOUT, full ? full : "one write or sync has taken the peer's disk too long");
 	else if (is_news && silent > limit * 2 / 5) // a peer with a slow disk speaks more often than that
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)

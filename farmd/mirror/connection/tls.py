@@ -22,9 +22,9 @@ _LAST_BYTES_S = 5.0
 @contextlib.contextmanager
 def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) -> Iterator[socket.socket]:
     """The socket to use with `peer`: with TLS if there are keys. For one thread only. Closes `sock` at the end."""
-    with sock if keys is None else _shake_hands(sock, keys, peer, server=server) as plain:
-        plain.settimeout(None)
-        yield plain
+    with sock if keys is None else _shake_hands(sock, keys, peer, server=server) as connection:
+        connection.settimeout(None)
+        yield connection
 
 
 @contextlib.contextmanager

@@ -44,7 +44,9 @@ def start_in_pid_namespace(
             libc.call("unshare", _NEW_PIDS)
         except OSError as error:
             step = "Mirrors need root; see `sysctl user.max_pid_namespaces`. Containers must allow PID namespaces"
-            raise KernelError("the mirror's data path", f"it gets no PID namespace ({error.strerror})", step) from error
+            raise KernelError(
+                "the mirror's child process", f"it gets no PID namespace ({error.strerror})", step
+            ) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
     with ThreadPoolExecutor(1) as own:  # A new thread, since all its later children would be in the namespace, too.

@@ -58,7 +58,7 @@ It stays until this copy is promoted, or a resync has overwritten it.
 
 
 def backing(folder: Path, directory: Directory) -> Path:
-    """Where the mirror's processes reach the backing directory. Nobody else may write there, not even root."""
+    """Where the mirror's processes reach the backing directory. Root can write there unnoticed, and must not."""
     return folder / BACKING / directory.name
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The data path: serves the mounted directory on the primary, and applies its changes on the secondary.
+"""The data path, which serves the mounted directory on the primary, and the secondary's receiver of its changes.
 
 Calls `cext/mirror`. The calls may block, and release the GIL. The process that serves the mount must not open files
 below it: it would wait for itself.

@@ -25,7 +25,7 @@ END_S = 5.0
 """Seconds that a child has to end by itself, before it is killed."""
 STOPPED_S = 10
 """The agent continues a stopped child (SIGSTOP) after this long. Less than ANSWER_S, so that no order fails."""
-_NAME = "the mirror's data path"
+_NAME = "the mirror's child process"
 _log = logging.getLogger(__name__)
 
 

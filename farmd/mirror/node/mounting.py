@@ -109,6 +109,7 @@ class Mounting:
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 logs_unsynced=bool(log.get("logs_unsynced")),
+                # Tests mount without an agent, so nobody would order `may-forget`.
                 synced=self._tell_synced if log.get("has_tally") else None,
             )
         except BaseException:
@@ -188,8 +189,8 @@ class Mounting:
         try:
             with (
                 scoped(stream),
-                secured(sock, keys, tls.get("peer_name", ""), server=False) as plain,
-                contextlib.closing(FrameSocket(plain)) as self._link,
+                secured(sock, keys, tls.get("peer_name", ""), server=False) as secure,
+                contextlib.closing(FrameSocket(secure)) as self._link,
             ):
                 return {"type": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
         except (OSError, ValueError, FarmError) as error:

@@ -139,8 +139,8 @@ class Receiving:
         passed = {"type": "passed", "token": order["token"]}
         try:
             with (
-                secured(connection.dup(), _keys(order), order["peer"], server=True) as plain,
-                contextlib.closing(FrameSocket(plain)) as link,
+                secured(connection.dup(), _keys(order), order["peer"], server=True) as secure,
+                contextlib.closing(FrameSocket(secure)) as link,
             ):
                 LogResyncTarget(order["root"], link, tuple(order["excluded"])).run(bitmap)
             return passed

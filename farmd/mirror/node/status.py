@@ -28,7 +28,7 @@ _TRIES_FOR_ROOM = 3
 which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""If the newest generation began for one of these causes, the peer was never in sync with it.
+"""For a primary that is not in sync: the peer never had a generation that began for one of these causes.
 
 Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
 """

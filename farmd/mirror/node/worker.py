@@ -80,7 +80,7 @@ class ChildLoop:
         except FarmError as error:
             return error
         except (LookupError, ValueError, OSError) as error:
-            return KernelError("the mirror's data path", f"{order['ask']} failed: {error!r}", SEE_LOG)
+            return KernelError("the mirror's child process", f"{order['ask']} failed: {error!r}", SEE_LOG)
         finally:
             for fd in fds:
                 os.close(fd)

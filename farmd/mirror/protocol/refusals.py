@@ -60,7 +60,10 @@ def restored(state: MirrorState) -> Refused:
     if theirs is None:
         step, back = f"Start {peer}, and promote it", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
-        step = f"The copy of {peer} is newer, but half-synced. To keep it, stop this node and run `promote` there"
+        step = (
+            f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
+            "that copy; then run `promote` there, and accept what it names"
+        )
     return Refused(
         "promote",
         f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
@@ -76,7 +79,7 @@ def out_of_touch(state: MirrorState) -> Refused:
         return Refused(
             "promote",
             f"{peer} may have served without this node, and was then set up anew. Its files may be the newer ones",
-            f"To keep them, run {GIVE_UP} here, and promote {peer} with --accept first; to overwrite them",
+            f"To keep them, run {GIVE_UP} here, and promote {peer} with `--accept first`; to overwrite them",
             Accept.STALE.word,
         )
     return Refused(
@@ -138,7 +141,7 @@ def not_first(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"the mirror has content: this copy's generation is {state.record.generation}",
-        "Promote without --accept first.",
+        "Leave out `--accept first`: it is only for a new mirror.",
     )
 
 

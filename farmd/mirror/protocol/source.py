@@ -79,9 +79,9 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
 
 
 def _is_first_resync(record: MirrorRecord) -> bool:
-    """No resync has begun since the mirror's first promotion.
+    """The mirror is still in its first generation, and no resync is unfinished.
 
-    An interrupted resync leaves a base here. It also leaves the peer a half-synced copy, which a person may promote.
+    After an interrupted resync, a person may have promoted the half-synced peer, and so changed the register.
     """
     return record.history[-1].cause is Cause.FIRST and not record.bases
 

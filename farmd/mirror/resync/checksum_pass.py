@@ -30,15 +30,15 @@ class ChecksumPass(ChecksumRun):
     def __init__(self, options: Options) -> None:
         """With VERIFY or `only`, contents are always read from the disk, past the page cache."""
         only, from_disk = options.only is not None, options.from_disk
-        changes = options.mode is PassMode.COPY and not only
+        copies_all = options.mode is PassMode.COPY and not only
         super().__init__(
             replace(
                 options,
                 # Only a copying pass over the whole tree may use and replace the memo.
-                memo=options.memo if changes else None,
+                memo=options.memo if copies_all else None,
                 # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
                 # disk.
-                resume=changes and not from_disk,
+                resume=copies_all and not from_disk,
                 from_disk=from_disk or only or options.mode is PassMode.VERIFY,
             )
         )

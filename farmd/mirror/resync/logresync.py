@@ -156,7 +156,8 @@ class LogResync:
     def _mark(self, paths: set[bytes]) -> None:
         """Put paths into this node's log before the target changes them.
 
-        The target's own log may not name them again: its file handles do not lead to a file that it has made anew.
+        If this resync is interrupted, the target's log might not name these paths any more: it holds the handles of the
+        files that were replaced.
         """
         if extents := list(extents_of_names(self._root, paths)):
             with self._keeper.changing_for("the resync") as log:

@@ -142,7 +142,9 @@ class RoundSender:
             cause = "the log says that the peer has this file, but the peer lacks it"
             raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
         self.left.paths.add(path)
-        self._done.add(path)  # Changed blocks would give another file there the right size, while no log names it.
+        # Send no blocks to this path now. They could give a wrong file there the right size. After an interruption, the
+        # next resync would then compare only sizes, and take that file for equal.
+        self._done.add(path)
 
     # ---- names ----
 
@@ -195,6 +197,7 @@ class RoundSender:
     def _send_suspect_folder(self, path: bytes) -> None:
         """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
 
+        Of a large file with one name only the size is compared; one with several names is compared in full.
         A large file that the target lacks, or has in another size, is left to the next round, which marks it first.
         """
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
