@@ -12,8 +12,8 @@
 #include "tree.h"
 
 #define LIST_MAX 65536
-// XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so xattrs_read() leaves
-// it out.
+// XFS lists each ACL a second time under such a name. xattrs_read() leaves it out, or a copy on XFS would differ from
+// a copy elsewhere. xattrs_write() removes that name, and the ACL with it: so it sets all wanted attributes afterwards.
 #define XFS_ACL "trusted.SGI_ACL_"
 
 static ssize_t list(const char *path, int follow, char *names)

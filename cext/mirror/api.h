@@ -119,7 +119,8 @@ int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 int mirror_look_up(struct mirror *fs, const char *path);
 // Waits until the peer has acknowledged everything.
 int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms);
-// Treats the peer as lost.
+// Treats the peer as lost. The event's text is "detached": by that word the agent knows that it ended the stream
+// itself.
 void mirror_detach(struct mirror *fs);
 int mirror_event_fd(struct mirror *fs);
 int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room);

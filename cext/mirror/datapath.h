@@ -255,7 +255,8 @@ void stream_ping(struct mirror *fs);
 void stream_push(struct mirror *fs); // sends from the queue what the socket takes
 void stream_drop_queue(struct mirror *fs);
 bool stream_idle(struct mirror *fs); // the peer has acknowledged everything
-// Ends the stream: changes wait until it is decided how to go on without the peer. `why` is for people.
+// Ends the stream: changes wait until it is decided how to go on without the peer. `why` is for people, but see
+// mirror_detach().
 void drop_peer(struct mirror *fs, int code, const char *why);
 
 // inodes.c

@@ -67,8 +67,9 @@ def pipe_to_log() -> int:
 
 
 def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
-    """From now on this process can write only below the directories `root` and `receiver_folder`, and in its own tmpfs.
+    """From now on paths let this process write only below `root` and `receiver_folder`, and in its own tmpfs.
 
+    By file handle it still reaches every file on the file system of `root`: see the risks in mirror-node.md.
     It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
     numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
     the process must end.

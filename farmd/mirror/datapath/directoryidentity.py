@@ -99,7 +99,8 @@ def _read(path: Path) -> list[DirectoryIdentity]:
 def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> Refused:
     cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
     step = (
-        f"Mount or restore the original. If it is lost, run `farmctl mirror remove {folder.name}` here: a module's"
+        "Mount the original, or move it back; files from a backup do not count."
+        f" If it is lost, run `farmctl mirror remove {folder.name}` here: a module's"
         " mirror begins anew by itself then. Any other mirror must be created again with --id, and started"
     )
     return Refused(directory, cause, step)

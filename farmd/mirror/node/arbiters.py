@@ -144,7 +144,10 @@ class StoreArbiter:
         try:
             return decode_register(self._mirror, stored.data) if stored.data else Register()
         except ValueError as error:
-            step = "Find out what happened to it; then promote the right copy with --accept stale"
+            step = (
+                "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
+                "anew; if nobody is primary, promote the right copy with --accept stale"
+            )
             raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
 
 

@@ -161,7 +161,8 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"a second copy needs {size:.1f} GB beside it, and {max(room, 0) / 1e9:.1f} GB can be used"
-            raise Refused(str(clone.place.parent), cause, "Make room, or use XFS or Btrfs, where a clone needs none")
+            step = "Make room, or keep the directory and the folder above it on one XFS or Btrfs: no room is needed"
+            raise Refused(str(clone.place.parent), cause, step)
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:

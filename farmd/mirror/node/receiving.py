@@ -3,7 +3,7 @@
 
 Orders:
 
-- `confine`: from now on the process can write only to the copy and its own folder. The order may carry a pipe, which
+- `confine`: from now on paths lead the process only to the copy and its own folder. The order may carry a pipe, which
   becomes the process's standard output and error.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.

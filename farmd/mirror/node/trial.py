@@ -155,7 +155,8 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
         line.close()
         listening.cancel()
     cause = f"the primary writes so much that the last changes cannot be cloned within {_PAUSE_S:g} s"
-    raise Refused("this copy", cause, "Choose a calmer hour, or use XFS or Btrfs, where a clone shares blocks")
+    step = "Choose a calmer hour, or keep the directory and the folder above it on one XFS or Btrfs"
+    raise Refused("this copy", cause, step)
 
 
 async def _round(clones: list[DirectoryClone], nice: int) -> float:

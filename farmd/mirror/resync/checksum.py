@@ -64,6 +64,8 @@ PHASES = ("greeting", "comparing directories", "contents", "making durable", "do
 class Options:
     """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
+    But `ChecksumPass` needs `mode` at both ends: it chooses `memo` and `from_disk` by it.
+
     - `memo`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
     - `only`: compare nothing but these paths (see `recheck`). Not together with a memo.
     - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
