@@ -37,7 +37,11 @@ from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, reaso
 OWN, ANYBODY = 0o117, 0o111
 """The umask of a socket: mode 0660 for root and its group, or 0666 for every user of this server."""
 _HANDSHAKE_S = 5.0
-_MOST_HEADERS, _MOST_HEAD_BYTES = 100, 16 << 10
+_MOST_HEADERS = 100
+_BLANKS = b" " * 32
+"""h11 takes quadratic time for a run of blanks in a bad header: half a second for 16,000."""
+_TO_BLANKS = bytes.maketrans(b"\t\r\n", b"   ")
+"""Line ends count as blanks: h11 joins a line that begins with a blank to the line before."""
 _BEGIN_S = 0.01
 """When the server stops, connections that it has just accepted get this long to be let in."""
 _PASSED_ON = "FARMD_LISTENERS"
@@ -54,12 +58,14 @@ class ClientLimits:
     holds connections open keeps nobody out."""
     patience_s: float = 3.0
     """For a whole connection, answer included."""
+    head_bytes: int = 2048
+    """The longest request line with its headers. Parsing so much costs about as much as answering a short request."""
     waits_for_answers: bool = False
     """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
     may send no request. Without this a connection gets one answer: else a stranger could order thousands at once."""
 
 
-_ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, waits_for_answers=True)
+_ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, head_bytes=16384, waits_for_answers=True)
 """For a socket that every user of this server may open: no user may take all descriptors of this process."""
 
 
@@ -130,12 +136,18 @@ def _is_no_cut(record: logging.LogRecord) -> bool:
 
 
 class _StrangersParser(h11.Connection):
-    """Refuses requests that are cheap to send and dear to parse: those with many headers, or in many small chunks."""
+    """Refuses requests that are cheap to send and dear to parse: long ones, and those in many small chunks."""
+
+    def __init__(self, head_bytes: int) -> None:
+        super().__init__(h11.SERVER)
+        self._head_bytes = head_bytes
 
     def next_event(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
         head = self.trailing_data[0].partition(b"\r\n\r\n")[0] if self.their_state is h11.IDLE else b""
-        if len(head) > _MOST_HEAD_BYTES or head.count(b"\n") > _MOST_HEADERS:
+        if len(head) > self._head_bytes or head.count(b"\n") > _MOST_HEADERS:
             raise h11.RemoteProtocolError("too many or too long headers")
+        if _BLANKS in head.translate(_TO_BLANKS):
+            raise h11.RemoteProtocolError("too many blanks")
         event = super().next_event()
         if isinstance(event, h11.Request) and b"transfer-encoding" in dict(event.headers):
             raise h11.RemoteProtocolError("a body needs Content-Length")
@@ -149,7 +161,7 @@ class _Connection(H11Protocol):
         super().__init__(config, state, {})
         self._limits = limits
         if limits is not None:
-            self.conn = _StrangersParser(h11.SERVER)
+            self.conn = _StrangersParser(limits.head_bytes)
         self._end: asyncio.TimerHandle | None = None
         self._seen: object = None
         self.caller = ""

@@ -28,7 +28,7 @@ from farmd.revisions.files import AUTHORITY
 from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd
 
-_LIMITS = ClientLimits(connections=512, patience_s=10.0, waits_for_answers=True)
+_LIMITS = ClientLimits(connections=512, patience_s=10.0, head_bytes=16384, waits_for_answers=True)
 _METHODS = ["GET", "POST", "PUT", "DELETE"]
 
 

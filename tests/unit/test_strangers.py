@@ -301,9 +301,10 @@ def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
         b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",
         b"Transfer-Encoding: chunked\r\n\r\nzz\r\n\r\n",
         b"a: b\r\n" * 101 + b"\r\n",
-        b"Accept: " + b"," * 20_000 + b"\r\n\r\n",
+        b"Accept: " + b"," * 3000 + b"\r\n\r\n",
+        b"X:" + b" \t" * 500 + b"a\r\n\r\n",
     ],
-    ids=["chunks", "a bad chunk", "many headers", "a long header"],
+    ids=["chunks", "a bad chunk", "many headers", "a long header", "many blanks"],
 )
 def test_a_request_that_is_dear_to_parse_is_refused_without_a_word_in_the_log(
     caplog: pytest.LogCaptureFixture, rest: bytes
