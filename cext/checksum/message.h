@@ -39,7 +39,9 @@ struct entry_message {
 	struct meta meta;
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
-	uint64_t version;	    // changes when the source's file changes; the target only hands it back
+	// Changes when the source's file changes. The target hands it back in each segment request. It also skips a
+	// file that it found equal in the round before, if the version is the same (equal_key()).
+	uint64_t version;
 	char link_text[LINK_BYTES]; // of a symbolic link
 	const unsigned char *xattrs;
 	uint32_t xattrs_length;
