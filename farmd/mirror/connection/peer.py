@@ -214,7 +214,8 @@ class MirrorPeer:
                     data += more
             magic, kind, node, mirror, token = _GREETING.unpack(data)
             if magic != _MAGIC or mirror != self._mirror or node != self.config.other:
-                raise ConnectionResetError("it is no node of this mirror: it was created with another --id or --node")
+                why = "it was created with another --id, or with the same --node as this server"
+                raise ConnectionResetError(f"it is no node of this mirror: {why}")
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:

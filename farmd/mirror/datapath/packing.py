@@ -106,7 +106,11 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / flag).exists() for flag in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
-        raise Refused(IMAGE_FILE, cause, "Remove the mirror or its module, move one of them away, and begin again")
+        step = (
+            "Remove the mirror or its module, unless you are doing that now. "
+            f"Then move either {IMAGE_FILE} or all files beside it out of the directory, and begin again"
+        )
+        raise Refused(IMAGE_FILE, cause, step)
     sync_folder(backing)  # The image's name is durable before any file goes.
     for path in others:
         remove_tree(path)

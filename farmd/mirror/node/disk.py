@@ -54,7 +54,10 @@ class RecordFile:
             found = decode_slots(data)
         except RecordDamaged as error:
             name = path.parent.name
-            step = f"Bring this node back as a new one: `farmctl mirror remove {name}`, create it again, and start it"
+            step = (
+                f"Run `farmctl mirror remove {name}` here: a module's mirror then begins anew by itself. Create any "
+                "other mirror again with its old --id, and start it. The other node's copy then overwrites this copy"
+            )
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
         self.record: MirrorRecord | None = found[0] if found else None
         self._counter = found[1] if found else 0

@@ -215,7 +215,10 @@ class SecondarySide:
             return ""
         names = [name for name in mine | theirs if theirs.get(name) != mine.get(name)]
         said = [f"this node has {_setting(mine, name)}, the peer has {_setting(theirs, name)}" for name in names]
-        step = "while both servers are on, remove the mirror, and then add it again"
+        step = (
+            "remove a module while both servers are on, and add it again on the server with the right data. Stop and "
+            "remove any other mirror on the node with the wrong settings, and create it there again with its old --id"
+        )
         return f"the two nodes were not created alike ({'; '.join(said)}): {step}"
 
     async def _receiver(self, *, changes: bool) -> ChildProcess:

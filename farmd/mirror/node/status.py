@@ -131,9 +131,9 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
         return agent.trouble or agent.peer.trouble
-    step = "promote the other node, or this node when that is mended"
+    step = "promote the other node; or mend the cause, and promote this node"
     if not connected:
-        step = f"see that node {agent.config.other} runs; if it is down, promote this node when that is mended"
+        step = f"see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
     return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + f"; {step}"
 
 
