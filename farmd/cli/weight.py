@@ -28,7 +28,7 @@ def weight(
     """Show the weight of NODE, or set it to N.
 
     Nodes get new clients in proportion to their weights. Connections stay where they are. The weight counts until you
-    set another one; farm.toml is not changed.
+    set another one; farm.toml is not changed. It does not count for a module that runs on one node at a time.
     """
     if value is None:
         _show(session, node, group)

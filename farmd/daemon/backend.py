@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from collections.abc import Callable, Iterator
@@ -14,6 +15,7 @@ from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, NotFound, PeerError, Refused
+from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
@@ -180,11 +182,11 @@ class DaemonBackend(ServerBackend):
         return Operation(accepted=True, text=f"{text}: it serves in a few seconds")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
-        """Set the weight of `member` in one group, or in every group."""
-        target = self._serving(member)
-        index = None if group is None else self._group(group)
+        """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
+        target, groups = self._serving(member), self._weighed(group)
         action = f"give {member} the weight 0"
-        refuse = partial(refuse_dark_groups, self._config, target=target.id, action=action, force="")
+        others = [one.name for one in self._config.groups if one.index not in groups]
+        refuse = partial(refuse_dark_groups, self._config, target=target.id, action=action, movable=others, force="")
         report = await self._engine.report()
         if weight == 0:
             refuse(report)
@@ -193,13 +195,24 @@ class DaemonBackend(ServerBackend):
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
-        order = {"kind": "weight", "member": target.id, "weight": weight, "group": index}
-        done = await self._order(f"{member} has the weight {weight}{where}", **order)
-        if weight == 0 and report.view is not None:
-            tables = enumerate(report.view.weights)
-            undo = [order | {"weight": table[target.id], "group": at} for at, table in tables if index in (None, at)]
+        order, said = {"kind": "weight", "member": target.id}, f"{member} has the weight {weight}{where}"
+        each = groups if others else [None]  # One order for all groups, if it may be.
+        done = await asyncio.gather(*(self._order(said, **order, weight=weight, group=index) for index in each))
+        if weight == 0 and (view := report.view) is not None:
+            undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
             await self._take_back_if_dark(refuse, undo)
-        return done
+        return next((one for one in done if one["text"] != said), done[0])
+
+    def _weighed(self, group: str | None) -> list[int]:
+        """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.
+
+        Only its module may weigh a group that one node serves alone: no other node could answer its clients.
+        """
+        named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
+        if shared := [one.index for one in named if one.name not in self._config.single]:
+            return shared
+        cause = f"all clients of {listed([one.name for one in named])} go to one node, whatever the weights"
+        raise Refused("weight", cause, "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`")
 
     async def explain(self, question: Question) -> Explanation:
         """Which node serves this client, checked against the verdict of the loaded filter."""

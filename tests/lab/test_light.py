@@ -44,6 +44,11 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     farm.wait("all nodes reach it", lambda: reached_from(farm, *web.nodes) == {first}, seconds=5)
     assert [problem for node in web.nodes for problem in farm.status(node)["problems"]] == []
 
+    standby = next(node for node in web.nodes if node != first)
+    farm.lab.api(first).set_weight(standby, 50)
+    (member,) = (one for one in farm.status(first)["members"] if one["name"] == standby)
+    assert {one["group"]: one["weight"] for one in member["groups"] if one["weight"] != 50} == {"web": 0}
+
     farm.lab.api(first).order_module("web", "stop")
     farm.wait("another one serves it", lambda: owner(farm, web, first) not in ("", first))
     second = owner(farm, web, first)

@@ -51,3 +51,17 @@ def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
     call.side_effect = _SILENT
     with pytest.raises(PeerError, match="cannot be called back"):
         asyncio.run(backend.ready("node2"))
+
+
+def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That would give a database's clients to a server without the database."""
+    groups = tuple(replace(FARM.groups[0], name=name, index=at) for at, name in enumerate(("web", "db", "mail")))
+    monkeypatch.setattr(FarmConfig, "single", frozenset({"db"}))
+    monkeypatch.setattr("farmd.daemon.backend.carry_out", ordered := AsyncMock())
+    backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
+
+    assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
+    with pytest.raises(Refused, match="all clients of db go to one node"):
+        asyncio.run(backend.set_weight("node3", 50, "db"))
+
+    assert [call.kwargs["group"] for call in ordered.await_args_list] == [0, 2]
