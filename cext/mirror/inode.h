@@ -58,7 +58,7 @@ int inode_thread_start(void);
 // Makes an inode with the system call of `op` (wire.h). `*fd` gets the open file of WIRE_CREATE and WIRE_TMPFILE.
 int inode_make(int dir, int op, const char *name, const char *target, uint32_t mode, uint32_t rdev, int *fd);
 
-// 1 if the inode still exists and has a name, else 0. `kept`: a descriptor of the inode, or -1.
+// 1 if the inode has a name, 0 if it has none or is gone, or -errno. `kept`: a descriptor of the inode, or -1.
 int handle_has_names(const struct parts *parts, const struct mirror_handle *handle, int kept);
 // How many descriptors may be kept open: `wanted`, but at most half of the process's limit.
 int inode_open_limit(int wanted);

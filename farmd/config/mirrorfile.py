@@ -201,7 +201,7 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRe
         "slowdown": (config.slowdown == 0 or 1 < config.slowdown <= 100, "give 0 (off), or more than 1, 100 at most"),
         "peer_timeout_s": (
             config.peer_timeout_s >= 1,
-            "give 1 or more: a peer with a slow disk may be silent for 0.3 s",
+            "give 1 or more: a peer with a slow disk may be silent for 0.6 s",
         ),
         "ack": (config.ack in ACKS, f"the ways to acknowledge are {', '.join(ACKS)}"),
     }

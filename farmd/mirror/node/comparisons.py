@@ -18,6 +18,7 @@ from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
+from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import paths_to_recheck
 
 _NAMES_SHOWN = 500
@@ -178,7 +179,7 @@ class Comparisons:
                 f"{len(names)} names changed while they were compared, and could not be compared again in the "
                 f"{freeze_s:g} s for which changes may be frozen"
             )
-            raise TimedOut("verify", cause, "Try when less is written, or raise freeze_s in mirror.toml") from error
+            raise TimedOut("verify", cause, f"Try again, and {WRITE_LESS}") from error
         finally:
             resync.running = None
 

@@ -105,7 +105,7 @@ def why_unreachable(config: MirrorConfig, folder: Path) -> str:
     """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"
-    check = f"`dmesg` says why. {check}, then run {start}"
+    check = f"`dmesg` says why. {check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
     if cause := why_shut_down(config, folder):
         return f"{cause}; {check}"
     options = {each.path: each.options for each in MountTable().entries}

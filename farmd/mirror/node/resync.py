@@ -32,7 +32,7 @@ from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
 
 _log = logging.getLogger(__name__)
 ANSWER_S = 30.0
@@ -204,7 +204,7 @@ class Resync:
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
             cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be frozen"
-            raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends") from error
+            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             cause = (

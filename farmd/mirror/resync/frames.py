@@ -33,6 +33,12 @@ _to_json = json.JSONEncoder(separators=(",", ":")).encode
 Meta = dict[str, Any]
 _INVALID = (KeyError, TypeError, ValueError, RecursionError)
 
+WRITE_LESS = (
+    "let programs write less for a while. For a mirror without a module you can also raise freeze_s in the primary's "
+    "mirror.toml; that counts after `stop`, `start` and `promote` there"
+)
+"""What helps if work takes too long while changes are frozen."""
+
 
 class Op(IntEnum):
     """The kinds of frames. The primary sends them, unless the text begins with "Target"."""
@@ -99,7 +105,7 @@ class FrameSocket:
         """
         if self._end_s is not None and time.monotonic() > self._end_s:
             cause = f"its last round took longer than {self._sock.gettimeout():g} s, for which changes may be frozen"
-            raise TimedOut("resync", cause, "It is tried again; raise freeze_s if it never ends")
+            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}")
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse it, each time again.
             raise LogWrong(
