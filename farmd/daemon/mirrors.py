@@ -407,7 +407,8 @@ def _problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         step = f"Delete what is not needed in {status['directory']}. {again}"
         yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
     elif status.get("trouble"):
-        yield ProblemData(severity="warning", text=f"{name}: {status['trouble']}", next_step=look, order="look")
+        severity = "error" if status.get("disk_hangs") else "warning"
+        yield ProblemData(severity=severity, text=f"{name}: {status['trouble']}", next_step=look, order="look")
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"
         text = f"{name} is not in sync: {status['why']}"

@@ -5,13 +5,17 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from farmd.base.handles import scoped
 from farmd.base.walk import names_below
+from farmd.cli.status import unhealthy
+from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.beneath import remove_tree
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import TwoNodes, begin, equal, mutated
@@ -71,6 +75,41 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
         assert one.data_path_pid() == data_path
         equal(nodes, one)
         assert "hangs" not in one.status()["trouble"]
+
+
+def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() -> None:
+    """The activity log is on another disk, so the data path answers the agent all the time."""
+    with ThreadPoolExecutor(1) as program, TwoNodes("hdh", second="ext4", peer_timeout_s=2.0) as nodes:
+        one = nodes.one
+        begin(nodes)
+        (one.state / "m" / WANTED).touch()  # Only then does `farmctl status` judge the mirror.
+
+        def told() -> list[str]:
+            return [each["type"] for each in one.status()["events"] if each["type"].startswith("mirror.disk-")]
+
+        @contextmanager
+        def hanging(name: str) -> Iterator[None]:
+            run("fsfreeze", "--freeze", one.second)
+            try:
+                waiting = program.submit((one.wal / name).mkdir)
+                yield
+                assert not waiting.done()
+            finally:
+                run("fsfreeze", "--unfreeze", one.second)
+            waiting.result(60)
+
+        with hanging("busy"):
+            time.sleep(2)
+        assert told() == []
+        with hanging("hangs"):
+            trouble = one.wait("told of it", lambda status: status["has_disk_trouble"])["trouble"]
+            assert f"{one.wal} hangs" in trouble
+            assert "`farmctl mirror promote m` on node 2" in trouble
+            one.ctl("status", "--check", code=3)
+            assert unhealthy(one.api().status().data) == [f"mirror m: {trouble}"]
+        one.wait("well again", lambda status: not status["trouble"])
+        assert told() == ["mirror.disk-hangs", "mirror.disk-answers"]
+        equal(nodes, one)
 
 
 def nest(top: Path, depth: int) -> None:

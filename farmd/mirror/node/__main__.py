@@ -22,6 +22,7 @@ from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
+from farmd.mirror.node.hangingdisk import watch_for_hanging_disk
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.orders import Stop
 
@@ -40,9 +41,10 @@ async def _run(folder: Path) -> None:
     server = LineServer(folder / SOCKET, AgentCalls(agent).answer)
     await server.start()
     agent.on_event = server.publish
-    watch = asyncio.create_task(AddressWatch(agent, folder).run())
+    watches = [asyncio.create_task(each) for each in (AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent))]
     await ended.wait()
-    watch.cancel()
+    for watch in watches:
+        watch.cancel()
     await server.close()
     await running
 

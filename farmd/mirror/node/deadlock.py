@@ -11,10 +11,24 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-_SERVING = "mirror-fuse"
+SERVING = "mirror-fuse"
 """The name of the threads that take the kernel's requests (`cext/mirror/device.c`)."""
 _AT_WORK = ("R", "D")
 """The states of a thread that computes, and of one that waits for a disk."""
+
+
+def threads_of(pid: int) -> list[dict[str, str]]:
+    """What /proc says of each thread of a process. Threads that end meanwhile are left out."""
+    threads = []
+    with suppress(OSError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                threads.append(_facts(thread))
+    return threads
+
+
+def _facts(thread: Path) -> dict[str, str]:
+    return dict(line.split(":\t", 1) for line in (thread / "status").read_text().splitlines() if ":\t" in line)
 
 
 class DeadlockWatch:
@@ -33,10 +47,9 @@ class DeadlockWatch:
         sleeps, is_at_work = [], False
         with suppress(OSError):  # A thread has ended. Then the process was not idle.
             for thread in self._tasks.iterdir():
-                lines = (thread / "status").read_text().splitlines()
-                facts = dict(line.split(":\t", 1) for line in lines if ":\t" in line)
+                facts = _facts(thread)
                 is_at_work |= facts["State"].startswith(_AT_WORK)
-                serves = facts["Name"] == _SERVING or facts["Pid"] == facts["Tgid"]
+                serves = facts["Name"] == SERVING or facts["Pid"] == facts["Tgid"]
                 if serves and "futex" in (thread / "wchan").read_text():
                     sleeps.append((thread.name, facts["voluntary_ctxt_switches"]))
             self._looks = {sleep: self._looks.get(sleep, 0) + (not is_at_work) for sleep in sleeps}

@@ -124,7 +124,8 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 
 def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:
     of_disk = _disk_trouble(agent, in_sync=in_sync)
-    return {"trouble": of_disk or _trouble(agent, connected=connected), "has_disk_trouble": bool(of_disk)}
+    trouble = of_disk or _trouble(agent, connected=connected)
+    return {"trouble": trouble, "has_disk_trouble": bool(of_disk), "disk_hangs": bool(agent.hanging_disk)}
 
 
 def _trouble(agent: Agent, *, connected: bool) -> str:
@@ -139,6 +140,8 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
 
 def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """What is wrong with this node's disks now; "" if nothing is known."""
+    if agent.hanging_disk:
+        return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
     if (unreachable := why_unreachable(agent.config, agent.folder)) or not agent.primary.is_mounted:
         return unreachable
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
@@ -153,6 +156,14 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
         )
     return ""
+
+
+def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
+    """An order on this node would wait for the hanging disk, too."""
+    peer, promote = f"node {agent.config.other}", f"`farmctl mirror promote {agent.config.name}`"
+    if in_sync:
+        return f"To go on without this disk, cut this server's power, then run {promote} on {peer}"
+    return f"Mend this disk if you can: {peer} is not in sync, and may lack what was written here"
 
 
 def _stream(stats: dict[str, Any]) -> dict[str, Any]:

@@ -190,6 +190,8 @@ class MirrorEventType(StrEnum):
     SIGNALLED = "mirror.signalled"
     MOUNTED_AGAIN = "mirror.mounted-again"
     DISK_FAILED = "mirror.disk-failed"
+    DISK_HANGS = "mirror.disk-hangs"
+    DISK_ANSWERS = "mirror.disk-answers"
     DISK_FULL = "mirror.disk-full"
     SNAPSHOT_LOST = "mirror.snapshot-lost"
     PEER_SLOW = "mirror.peer-slow"
