@@ -190,7 +190,7 @@ def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.
     """A peer may have taken it over."""
 
     async def check() -> None:
-        line, theirs = await Line.pair("the mirror's data path")
+        line, theirs = await Line.pair("the mirror's child process")
         with theirs:
             child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
             heard: list[str] = []
@@ -201,7 +201,7 @@ def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.
             with pytest.raises(KernelError, match="its process ended"):
                 await asyncio.wait_for(asked, 10)
             assert heard == ["gone"]
-            assert "the mirror's data path" in caplog.text
+            assert "the mirror's child process" in caplog.text
             await child.end()
 
     asyncio.run(check())
