@@ -315,7 +315,10 @@ def verify(
                 f", see `dmesg` here, and then run `farmctl mirror verify {name} --repair` there"
             )
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
-        step = "Run it with --repair, or `farmctl mirror resync` on the primary"
+        step = (
+            "farmd cannot know which copy is right: look at both. Run it with --repair, or `farmctl mirror resync`, "
+            "to overwrite the secondary's. If the secondary's is right, `swap` first"
+        )
         if result["counters"]["errors"]:
             step = (
                 "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "

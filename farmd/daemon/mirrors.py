@@ -257,7 +257,8 @@ class Mirrors(Part):
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
-            text = f"mirror {name} is forgotten here, but {said} Its files are still in the image: `{mount}`"
+            text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
+            text += f"Its files are still in the image: `{mount}`"
         self._tell("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 

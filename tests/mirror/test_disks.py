@@ -120,7 +120,7 @@ def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None
         lose_a_write(one.data / "table", two)
         one.kill()
         two.wait("distrusted", lambda status: not status["consistent"])
-        assert "its disk failed a write" in two.refused("promote")
+        assert "its disk failed a read or a write" in two.refused("promote")
 
 
 def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> None:
@@ -191,7 +191,7 @@ def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> Non
         with sick(two):
             one.kill()
             two.wait("distrusted", lambda status: not status["consistent"])
-        assert "its disk failed a write" in two.refused("promote")
+        assert "its disk failed a read or a write" in two.refused("promote")
 
 
 def test_a_primary_whose_disk_dies_hands_over() -> None:
@@ -237,10 +237,10 @@ def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> 
         one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
         one.kill()
         one.start()
-        assert "has failed a write" in one.status()["why"]
+        assert "has failed a read or a write" in one.status()["why"]
         two.start()
         why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
-        assert "has failed a write. If its files are intact, promote this node" in why
+        assert "has failed a read or a write. If its files are intact, promote this node" in why
         one.ctl("promote")
         one.ctl("resync", "--no-wait")
         two.wait_in_sync()

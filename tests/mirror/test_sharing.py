@@ -423,7 +423,7 @@ def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_
         rot(one, "table", data[8192:8256])
         two.ctl("start")
         one.wait("failed", lambda status: "the first is table" in status["trouble"], 40)
-        one.wait("leaving the other copy alone", lambda status: "is left as it is" in status["why"], 20)
+        one.wait("leaving the other copy alone", lambda status: "begins by itself" in status["why"], 20)
 
 
 def test_acls_reach_an_xfs_from_another_file_system() -> None:

@@ -82,7 +82,7 @@ def test_a_disk_that_fails_during_a_promotion_ends_it_unless_a_mixture_was_accep
 
     assert (StartServing in _kinds(commands)) == node.record.consistent == (accept is Accept.INCONSISTENT)
     if accept is not Accept.INCONSISTENT:
-        assert "its disk failed a write" in _refusal(commands)
+        assert "its disk failed a read or a write" in _refusal(commands)
         assert _claim(node.handle(0, Ordered(Promote(Accept.INCONSISTENT)))) == claim
 
 

@@ -206,7 +206,7 @@ def test_a_half_synced_copy_does_not_take_a_peer_that_is_not_connected_for_stopp
     node = _node()
     node.handle(0, DiskFailed("Input/output error"))
 
-    assert node.status().why == "its disk failed a write; node 2 is not connected: start it, unless it runs"
+    assert node.status().why == "its disk failed a read or a write; node 2 is not connected: start it, unless it runs"
 
 
 def test_a_primary_with_a_failed_disk_never_advises_to_pass_over_the_peers_snapshot() -> None:
@@ -825,4 +825,19 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, GIVEN_UP))
-    assert "Its files may be the newer ones" in _refusal(node.handle(0, Ordered(Promote())))
+    text = _refusal(node.handle(0, Ordered(Promote())))
+    # Its disk may be empty. Whoever gives this copy up then has no data left.
+    steps = ("set up anew", "First look at the files of node 2", "empty", "--accept stale", "--give-up", "deletes this")
+    assert sorted(steps, key=text.index) == list(steps)
+
+
+@pytest.mark.parametrize("is_consistent", [True, False])
+def test_a_primary_with_a_failed_disk_names_the_way_without_loss_first(is_consistent: bool) -> None:
+    node = _primary()
+    node.handle(0, DiskFailed("Input/output error"))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, consistent=is_consistent)))
+
+    why, steps = node.status().why, ("replace it with that of node 2", "mirror resync", "`swap`", "--accept stale")
+    assert sorted(steps, key=why.index) == list(steps)
+    assert ("half-synced" in why, "left as it is" in why) == (not is_consistent, False)

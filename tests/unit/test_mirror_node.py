@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import socket
@@ -33,9 +34,9 @@ from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.resync import Resync, RunningWork
+from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable
 from farmd.mirror.node.snapshot import CopySnapshot
-from farmd.mirror.node.status import _trouble
+from farmd.mirror.node.status import _trouble, _troubles
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
 from farmd.mirror.protocol.commands import (
@@ -58,7 +59,7 @@ from farmd.mirror.protocol.messages import Hello, TargetReady, encode
 from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
-from farmd.mirror.resync.checksum import PassMode
+from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
 from farmd.model.nodes import NodeId
 
 MIRROR = bytes(range(16))
@@ -522,6 +523,65 @@ def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(
             await agent.comparisons.begin(PassMode.VERIFY, 0.01, connected=True)
         agent.comparisons.verify(Verify(1, False))
         assert agent.comparisons.job is None
+
+    asyncio.run(story())
+
+
+_COUNTERS = {"errors": 0, "files_changing": 0, "bytes_differing": 0, "files_differing": 0}
+_DIFFERS = (_COUNTERS, [Difference(DifferenceKind.DATA, b"table", 0)])
+_UNREADABLE = (_COUNTERS | {"errors": 1}, [Difference(DifferenceKind.UNREADABLE, b"table", errno.EIO)])
+
+
+@pytest.mark.parametrize("ends_by", ["verify", "repair", "resync"])
+def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_by: str
+) -> None:
+    """Both said only "in sync", and a failover went to the rotten copy."""
+    monkeypatch.setattr("farmd.mirror.node.status.why_unreachable", lambda *_: "")
+
+    async def story() -> None:
+        primary, secondary = _agent(tmp_path), _agent(tmp_path)
+        monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[KIND]](said))
+
+        async def verify(outcome: object, *, repair: bool = False) -> None:
+            monkeypatch.setattr(primary.comparisons, "_find_differences", AsyncMock(return_value=outcome))
+            await primary.comparisons._verify(Verify(1, repair))
+
+        def shown(*, in_sync: bool = True) -> str:
+            here, there = (_troubles(each, in_sync=in_sync, connected=True) for each in (primary, secondary))
+            assert here == there
+            assert here["has_disk_trouble"] == bool(here["trouble"])
+            return str(here["trouble"])
+
+        await verify(_UNREADABLE, repair=True)
+        assert "Do not resync from node 1" in shown()
+        (tmp_path / RECEIVER_FOLDER).mkdir()
+        (memo := tmp_path / RECEIVER_FOLDER / "checksum").touch()
+        await verify(_DIFFERS)
+        assert not memo.exists()
+        assert "cannot know which copy is right: --repair and resync overwrite the secondary's" in shown()
+        primary.trouble = secondary.trouble = "it failed"
+        assert shown(in_sync=False) == "it failed. Also, the last verify found 1 differences"
+        primary.trouble = secondary.trouble = ""
+        if ends_by == "resync":
+            monkeypatch.setattr(primary.resync, "run_pass", AsyncMock(return_value=(_COUNTERS, [])))
+            monkeypatch.setattr(primary.resync, "attach_stream", AsyncMock())
+            await primary.resync.run(AsyncMock(), 1)
+        else:
+            await verify(_DIFFERS if ends_by == "repair" else (_COUNTERS, []), repair=ends_by == "repair")
+        assert not shown()
+
+    asyncio.run(story())
+
+
+def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story() -> None:
+        resync = _agent(tmp_path).resync
+        monkeypatch.setattr(resync, "run_pass", AsyncMock(return_value=_UNREADABLE))
+        with pytest.raises(SourceUnreadable, match=r"table.*copy them from there.*mirror resync NAME` and `swap`"):
+            await resync.run(AsyncMock(), 1)
 
     asyncio.run(story())
 

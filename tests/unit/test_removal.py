@@ -96,8 +96,10 @@ covers.uncover = lambda *_: print("/srv/share {removal.KEEPS_IMAGE}: No space le
 
 def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder: Path, tmp_path: Path) -> None:
     """Else it would start the application on a directory without its data."""
+    told: list[object] = []
     with mutated(tmp_path, _KEEPS_IMAGE):
-        assert not asyncio.run(Mirrors(folder.parent, PlainProcesses(), lambda *_: None).drop("m"))
+        assert not asyncio.run(Mirrors(folder.parent, PlainProcesses(), lambda *event: told.append(event)).drop("m"))
+    assert "No space left on device. Its files are still in the image" in str(told)
     assert not folder.exists()
     assert not list(folder.parent.glob(".m*"))
 

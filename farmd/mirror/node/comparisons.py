@@ -123,7 +123,11 @@ class Comparisons:
                 self._post(on.Ordered(ResyncOrder()))
         result = self._outcome(counters, found) | {"repaired": order.repair}
         not_compared = counters["errors"] + counters["files_changing"]
-        self._post(on.VerifyEnded(order.session, 0 if order.repair else result["differences"], not_compared))
+        differences = 0 if order.repair else result["differences"]
+        self._resync.last_verify.note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
+        if differences or not_compared:
+            self._resync.delete_memos()  # Else a resync could skip a rotten file as unchanged, and end the finding.
+        self._post(on.VerifyEnded(order.session, differences, not_compared))
         return result
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:

@@ -29,6 +29,7 @@ from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node.disk import says_no_room
+from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
@@ -89,6 +90,7 @@ class Resync:
         self.running: RunningWork | None = None
         self.last: dict[str, Any] | None = None
         """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""
+        self.last_verify = LastVerify(config, peer)
         self.failures_for_room = 0
         """How many resyncs in a row have failed on a full disk, since the last order to resync."""
         self._target_progress: PassProgress | None = None
@@ -193,6 +195,7 @@ class Resync:
             async with changes_frozen(primary):
                 work.freezes_changes = True
                 await self._last_pass(primary, work, epoch)
+            self.last_verify.note()
             self.last = {"plan": "compare", "passes": work.passes, "bytes_moved": work.bytes_moved}
             self.last |= {"names": work.names_differing, "seconds": round(time.monotonic() - work.began, 3)}
         finally:
@@ -211,8 +214,9 @@ class Resync:
                 f"the primary's disk cannot read {len(bad)} files or folders (input/output error), the first is {first}"
             )
             step = (
-                "Do not remove them: the other node may have the only good copy. To use that copy, run `farmctl mirror "
-                "stop` on the primary, then `farmctl mirror promote` on the other node, which says what would be lost"
+                "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
+                "If they have not changed since the copies were in sync, copy them from there over those on the "
+                "primary. Then run `farmctl mirror resync NAME` and `swap` on the primary: nothing is lost that way"
             )
             raise SourceUnreadable("resync", cause, step)
         if counters["errors"] or counters["files_changing"]:

@@ -115,7 +115,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return "this copy cannot serve until its file system is mended", f"To go on without it, {there}"
     if agent.journal.is_untrusted:
         step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
-        return "the disk of this copy has failed a write", step
+        return "the disk of this copy has failed a read or a write", step
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
         return f"programs have worked in {path} without the mirror", step
@@ -124,8 +124,9 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 
 def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:
     of_disk = _disk_trouble(agent, in_sync=in_sync)
-    trouble = of_disk or _trouble(agent, connected=connected)
-    return {"trouble": trouble, "has_disk_trouble": bool(of_disk), "disk_hangs": bool(agent.hanging_disk)}
+    found = agent.resync.last_verify.trouble(in_sync=in_sync)
+    trouble = ". Also, ".join(filter(None, (of_disk or _trouble(agent, connected=connected), found)))
+    return {"trouble": trouble, "has_disk_trouble": bool(of_disk or found), "disk_hangs": bool(agent.hanging_disk)}
 
 
 def _trouble(agent: Agent, *, connected: bool) -> str:
@@ -152,7 +153,7 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
         )
     if in_sync and agent.journal.is_untrusted:
         return (
-            "this node's disk has failed a write, and may lack data that programs still see. "
+            "this node's disk has failed a read or a write, and may lack data that programs still see. "
             f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
         )
     return ""

@@ -78,8 +78,10 @@ def out_of_touch(state: MirrorState) -> Refused:
     if state.peer_hello is not None:
         return Refused(
             "promote",
-            f"{peer} may have served without this node, and was then set up anew. Its files may be the newer ones",
-            f"To keep them, run {GIVE_UP} here, and promote {peer} with `--accept first`; to overwrite them",
+            f"{peer} was set up anew, and may have served without this node before that",
+            f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
+            f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
+            f"promote {peer} with `--accept first`: that deletes this copy. To keep this copy and overwrite the other",
             Accept.STALE.word,
         )
     return Refused(

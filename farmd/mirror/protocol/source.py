@@ -21,12 +21,13 @@ def why_no_resync(state: MirrorState) -> str:
     """Why no resync may overwrite the peer's copy unless the administrator orders it; "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
+        mixed = ". Its copy is half-synced: without a snapshot it refuses that order, and says what is left"
         return (
-            f"the disk of this copy failed, so {peer}'s is left as it is. If the files here are intact, run "
-            "`farmctl mirror resync NAME` here. "
-            f"Else save the newer files that can be read here, stop this node, and promote {peer} with "
-            "--accept stale"  # A half-synced peer without a snapshot refuses this order, and names the right one.
-        )
+            f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
+            f"and has not changed since the copies were in sync, replace it with that of {peer}: `status` there names "
+            "the path. When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
+            f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
+        ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if theirs is not None and theirs.full and theirs.consistent:
         return (
             f"the disk of {peer} is full, so its copy is left as it was. Make room there. If you have removed files "

@@ -228,7 +228,7 @@ class MirrorState:
     def why_half_synced(self) -> str:
         """Why this copy is not to be trusted. The record does not tell an interrupted resync from an uncovered copy."""
         if self.disk_failed:
-            return "its disk failed a write"
+            return "its disk failed a read or a write"
         return f"a resync from {self.peer_name} was interrupted, or the directory was uncovered"
 
     def persist(self, **changes: Any) -> None:

@@ -21,6 +21,7 @@ from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import agent, arbiters
 from farmd.mirror.node.agentfiles import core_settings
 from farmd.mirror.node.calls import AgentCalls
+from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.promotion_times import PromotionTimes
 from farmd.mirror.protocol import commands as do
@@ -197,6 +198,7 @@ class SimAgent(agent.Agent):
         )
         self.peer.handlers["takes-over"] = self._delay_claim
         self.old_application = OldApplication(self.peer)
+        self.resync.last_verify = LastVerify(self.config, self.peer)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)
         settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0)
         self.core = MirrorCore(settings, host.record.read(), lambda: host.world.random.getrandbits(63) + 1)
