@@ -42,6 +42,8 @@ _BLANKS = b" " * 32
 """h11 takes quadratic time for a run of blanks in a bad header: half a second for 16,000."""
 _TO_BLANKS = bytes.maketrans(b"\t\r\n", b"   ")
 """Line ends count as blanks: h11 joins a line that begins with a blank to the line before."""
+_SMALL_BODY_BYTES, _MOST_LARGE_BODIES = 32 << 10, 16
+"""A body is kept in memory before its sender is checked. One more large body closes the connection of another."""
 _BEGIN_S = 0.01
 """When the server stops, connections that it has just accepted get this long to be let in."""
 _PASSED_ON = "FARMD_LISTENERS"
@@ -167,6 +169,7 @@ class _Connection(H11Protocol):
         self.caller = ""
         """The client's address, or its number as a user of this server."""
         self.began_s = self.loop.time()
+        self.has_large_body = False
 
     @property
     def is_answering(self) -> bool:
@@ -185,23 +188,35 @@ class _Connection(H11Protocol):
         if self._limits is None:
             return
         self._end = self.loop.call_later(self._limits.patience_s, self._judge)
-        if len(self.connections) > self._limits.connections:
-            self._make_room(self._limits.connections // 4)
+        if len(self.connections) > self._limits.connections and len(self._others()) >= self._limits.connections:
+            self._close_one_of(self._others())
 
-    def _make_room(self, fair_share: int) -> None:
-        others = [each for each in self.connections if isinstance(each, _Connection) and each is not self]
+    def _others(self) -> list[_Connection]:
+        others = (each for each in self.connections if isinstance(each, _Connection) and each is not self)
+        return [each for each in others if not each.transport.is_closing()]
+
+    @staticmethod
+    def _close_one_of(others: list[_Connection]) -> None:
+        """See `ClientLimits.connections`."""
         crowd = Counter(each.caller for each in others)
 
         def worth(each: _Connection) -> tuple[bool, int, float]:
-            is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= fair_share
+            is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= len(others) // 4
             return is_spared, -crowd[each.caller], each.began_s
 
         min(others, key=worth).transport.abort()
 
     def handle_events(self) -> None:
+        before = self.cycle
         super().handle_events()
-        if self._limits is not None and not self._limits.waits_for_answers and self.cycle is not None:
-            self.cycle.keep_alive = False
+        if self._limits is None or self.cycle is before:
+            return
+        self.cycle.keep_alive &= self._limits.waits_for_answers
+        self.has_large_body = int(dict(self.headers).get(b"content-length", 0)) > _SMALL_BODY_BYTES
+        if self.has_large_body:
+            large = [each for each in self._others() if each.has_large_body and each.is_answering]
+            if len(large) >= _MOST_LARGE_BODIES:
+                self._close_one_of(large)
 
     def _judge(self) -> None:
         assert self._limits is not None

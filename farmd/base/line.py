@@ -71,7 +71,8 @@ class Line:
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         except OSError as error:
-            raise KernelError(f"socket {path}", reason(error), "Run farmd as root") from error
+            step = "Run farmd as root" if isinstance(error, PermissionError) else "See `journalctl -u farmd`"
+            raise KernelError(f"socket {path}", reason(error), step) from error
         return cls(reader, writer, peer)
 
     @classmethod

@@ -220,11 +220,11 @@ class EngineSupervisor:
 
     def _go_back(self) -> None:
         """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
-        with suppress(FarmError):
+        with suppress(FarmError, OSError):
             now, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
             if (fingerprint(now), now.port, now.me) == (fingerprint(ours), ours.port, ours.me):
                 return  # No edit keeps the engine from starting.
-        with suppress(FarmError):
+        with suppress(FarmError, OSError):  # The engine may have failed for want of descriptors, or of a disk.
             if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
                 self._tell("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
 

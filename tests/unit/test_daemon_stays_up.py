@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import argparse
+import errno
 import os
 import signal
 import subprocess
@@ -13,14 +14,20 @@ from collections.abc import Callable, Iterator, Sequence
 from configparser import ConfigParser
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.daemon import main
+from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import purge
+from farmd.host.launch import PlainProcesses
 from farmd.revisions.files import with_own
+from tests.unit import farms
 from tests.unit.alone import write_farm
 from tests.unit.namespaces import Namespace
 
@@ -194,3 +201,14 @@ def test_systemd_never_gives_up() -> None:
             kept.add(path.name)
             assert unit["Unit"].get("StartLimitIntervalSec") == "0", path
     assert kept == {"farmd.service", "farmd.farm-web.service", "farmd.farm-drain.service"}
+
+
+def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeypatch: pytest.MonkeyPatch) -> None:
+    """farmd then looks for an edit of farm.toml to undo, which needs descriptors, too."""
+    configs: Any = SimpleNamespace(current=SimpleNamespace(config=farms.config()))
+    supervisor = EngineSupervisor(configs, farms.config(), print, print, PlainProcesses())
+    monkeypatch.setattr("farmd.revisions.folder.go_back", going_back := Mock(side_effect=OSError(errno.EMFILE, "")))
+
+    supervisor._go_back()
+
+    going_back.assert_called_once()

@@ -306,7 +306,10 @@ def test_who_sends_old_datagrams_that_are_forged_gets_no_answer() -> None:
     old = a.seal(Fetch())[0]
     for _ in range(200):
         opened(b, a.seal(Fetch())[0])
-    assert b.open(old[:-1] + bytes([old[-1] ^ 1]), 5 * SECOND) == Dropped(DropReason.DUPLICATE)
+    assert b.open(old[:-1] + bytes([old[-1] ^ 1]), 5 * SECOND) == Dropped(DropReason.FORGED)
+    told = b.open(old, 5 * SECOND)
+    assert isinstance(told, Dropped)
+    assert told.reply is not None, "the forged datagram has used up the notice"
 
 
 def test_a_restored_server_that_uses_its_nonces_again_gives_no_key_stream_away() -> None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -331,3 +331,22 @@ def test_a_librarys_warning_does_not_wait_for_a_log_that_nobody_reads() -> None:
             assert process.wait(60) == 0
         finally:
             process.kill()
+
+
+def test_strangers_can_have_only_a_few_large_bodies_kept_for_them() -> None:
+    async def check() -> int:
+        async with slow_site(ClientLimits(patience_s=60, waits_for_answers=True)) as port:
+            held = [await asyncio.open_connection("127.0.0.1", port) for _ in range(40)]
+            for _, writer in held:
+                writer.write(b"POST /page HTTP/1.1\r\nHost: n\r\nContent-Length: 1000000\r\n\r\n")
+            ends = [asyncio.create_task(reader.read()) for reader, _ in held]
+            for _, end in zip(range(24), asyncio.as_completed(ends, timeout=30), strict=False):
+                with suppress(ConnectionResetError):
+                    await end
+            left = sum(not end.done() for end in ends)
+            for _, writer in held:
+                writer.close()
+            await asyncio.gather(*ends, return_exceptions=True)
+            return left
+
+    assert asyncio.run(check()) == 16

@@ -253,7 +253,7 @@ class Channel:
             return Dropped(DropReason.UNKNOWN_KEY)
         session = self._sessions.get(sender)
         if session is not None and session.boot == boot and seq <= session.seq:
-            return Dropped(DropReason.DUPLICATE, self._tell_past(session, sender, datagram, now_ns))
+            return self._tell_past(session, sender, datagram, now_ns)
         known = self._ciphers.get((key_id, sender, boot))
         if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
@@ -325,15 +325,16 @@ class Channel:
             self._ciphers = {key: cipher for key, cipher in self._ciphers.items() if key[1] != sender or key[2] == boot}
         return Dropped(DropReason.ANSWER)
 
-    def _tell_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> bytes | None:
-        """Tell a sender that its numbers are far behind. Only once a second, as anybody can send us old datagrams."""
+    def _tell_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
+        """Drop an old datagram. Tell its sender if it is far behind; only once a second, as anybody can replay it."""
         _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
         if session.seq - seq < _LATE or now_ns < session.told_ns + _TELL_NS:
-            return None
-        session.told_ns = now_ns
+            return Dropped(DropReason.DUPLICATE)
         if self._decrypt(key_id, sender, session.boot, seq, datagram) is None:
-            return None
-        return self._seal(Frame.PAST, _CHALLENGE.pack(sender, session.boot, session.seq))
+            return Dropped(DropReason.FORGED)  # It must not use up the notice that a restored server needs.
+        session.told_ns = now_ns
+        notice = self._seal(Frame.PAST, _CHALLENGE.pack(sender, session.boot, session.seq))
+        return Dropped(DropReason.DUPLICATE, notice)
 
     def _is_past(self, body: bytes) -> bool:
         """Whether a peer has seen a higher number of ours than we have sent. A replayed PAST never names one."""
