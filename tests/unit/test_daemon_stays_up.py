@@ -206,7 +206,7 @@ def test_systemd_never_gives_up() -> None:
 def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeypatch: pytest.MonkeyPatch) -> None:
     """farmd then looks for an edit of farm.toml to undo, which needs descriptors, too."""
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=farms.config()))
-    supervisor = EngineSupervisor(configs, farms.config(), print, print, PlainProcesses())
+    supervisor = EngineSupervisor(configs, farms.config(), print, Mock(), PlainProcesses())
     monkeypatch.setattr("farmd.revisions.folder.go_back", going_back := Mock(side_effect=OSError(errno.EMFILE, "")))
 
     supervisor._go_back()

@@ -181,7 +181,10 @@ def mount_device(device: str, directory: Path) -> None:
         libc.call("mount", device.encode(), os.fsencode(directory), b"ext4", _NOATIME, OPTIONS.encode())
     except OSError as error:
         cause = f"the file system in it cannot be mounted ({error.strerror})"
-        step = "See the kernel's log; `e2fsck -f` on the image tells more"
+        step = (
+            f"See the kernel's log. `e2fsck -fn` on {IMAGE_FILE} tells more and changes nothing; "
+            "that file is in this node's copy, whose path `farmctl mirror status` names"
+        )
         raise KernelError(f"{directory}/{IMAGE_FILE}", cause, step) from error
 
 

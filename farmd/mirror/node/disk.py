@@ -55,8 +55,9 @@ class RecordFile:
         except RecordDamaged as error:
             name = path.parent.name
             step = (
-                f"Run `farmctl mirror remove {name}` here: a module's mirror then begins anew by itself. Create any "
-                "other mirror again with its old --id, and start it. The other node's copy then overwrites this copy"
+                f"Run `farmctl mirror remove {name} --json` here. If the mirror belongs to a module, it then begins "
+                "anew by itself. If not, create it again with its old --id (data.mirror in that answer), and start it. "
+                "The other node's copy then overwrites this copy"
             )
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
         self.record: MirrorRecord | None = found[0] if found else None

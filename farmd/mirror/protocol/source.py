@@ -21,7 +21,10 @@ def why_no_resync(state: MirrorState) -> str:
     """Why no resync may overwrite the peer's copy unless the administrator orders it; "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
-        mixed = ". Its copy is half-synced: without a snapshot it refuses that order, and says what is left"
+        mixed = (
+            f". The copy of {peer} is half-synced. If {peer} has a snapshot, --accept stale restores that. "
+            "If not, only --accept inconsistent promotes it, with a mixture of old and new files"
+        )
         return (
             f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
             f"and has not changed since the copies were in sync, replace it with that of {peer}: `status` there names "
