@@ -110,7 +110,7 @@ def test_up_makes_the_plan_that_was_asked_for(
 
     assert plans == [LabPlan(nodes=2, clients=1, networks=2, witness=True, profile=Profile.AVAILABLE, timing="fast")]
     output = capsys.readouterr()
-    assert output.err == "farmd on node1\n"
+    assert output.err.startswith("farmd on node1\nfarm-web does not run")
     assert output.out.endswith("node1/api.sock status --wait\n")
     assert run(["lab", "up", "--timing", "slow"]) == 2
 

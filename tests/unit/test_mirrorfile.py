@@ -50,7 +50,7 @@ def _where(text: str) -> list[tuple[int, int, str]]:
         (_lines(node=3), "node = 3", "1 and 2"),
         (_lines(ack="later"), 'ack = "later"', "strict, barrier"),
         (_lines(peer="nowhere"), 'peer = "nowhere"', "HOST:PORT"),
-        (_lines(peer_timeout_s=0.5), "peer_timeout_s = 0.5", "0.3 s"),
+        (_lines(peer_timeout_s=0.5), "peer_timeout_s = 0.5", "0.6 s"),
         (_lines(node="one"), 'node = "one"', "whole number"),
         (_lines(node=True), "node = true", "whole number"),
         (_lines(colour=1), "colour", "unknown"),
