@@ -213,6 +213,18 @@ def test_while_disks_are_slow_one_voter_alone_asks_for_the_new_list() -> None:
     assert max(host.node._state.top_counter for host in world.hosts.values() if host.node is not None) < 10
 
 
+@pytest.mark.parametrize(("seed", "slowest_ns"), [(0, 60 * MS), (2, 4 * SECOND)])
+def test_a_voter_whose_disk_has_dropped_the_proposer_does_not_outbid_it(seed: int, slowest_ns: int) -> None:
+    """Else the two replace each other's views, until the leases end."""
+    world = formed(Farm(5), seed)
+    world.disk_ns, before = (max(MS, slowest_ns // 4), slowest_ns), status(world, 0).view.epoch
+    roll_out(world, voters=names(2, 3, 4))
+    wait(world, 3 * SECOND + 4 * slowest_ns)
+    assert status(world, 0).view.roll.lists == (names(2, 3, 4),)
+    assert status(world, 0).view.epoch - before <= 4
+    assert all(EventType.LEASE_LOST not in told(world, name) for name in range(5))
+
+
 def test_one_slow_disk_is_asked_for_the_same_list_until_it_has_that(monkeypatch: pytest.MonkeyPatch) -> None:
     """The quick disks have it already. A new question for each of them would make the ballots run."""
     world = formed(Farm(3))

@@ -149,9 +149,9 @@ class Election:
         return now_ns - state.adopted_ns >= (3 * heartbeat_ns if there else heartbeat_ns)
 
     def _rank(self, now_ns: int) -> int:
-        """How many voters with a lower number may lead."""
+        """How many voters with a lower number may lead. One that only our disk has dropped may be leading just that."""
         state = self._state
-        lower = (node for node in state.roll.voters if node < state.me)
+        lower = (node for node in state.roll.voters | state.present_roll.voters if node < state.me)
         silent_ns = state.promise_ns - state.heartbeat_ns // 2
         return sum(
             1
