@@ -107,7 +107,8 @@ class Newcomers:
                     (resent,) = struct.unpack_from("=I", info, _TOTAL_RETRANS)
             except TimeoutError:
                 fate = Fate.SILENT
-            except OSError:
-                fate = Fate.RESET if connected else Fate.REFUSED
+            except OSError as error:
+                # `connect` itself reports a reset that came after the handshake, if this thread woke up late.
+                fate = Fate.RESET if connected or isinstance(error, ConnectionResetError) else Fate.REFUSED
         wait_ms = ((connected or time.monotonic()) - began) * 1000
         self._found.append(Newcomer(at_ns, round(wait_ms, 3), fate, node, resent))
