@@ -126,7 +126,9 @@ class Comparisons:
         differences = 0 if order.repair else result["differences"]
         self._resync.last_verify.note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
         if differences or not_compared:
-            self._resync.delete_memos()  # Else a resync could skip a rotten file as unchanged, and end the finding.
+            # Otherwise: 1. a comparison of everything trusts the memo, and skips a damaged file as unchanged; 2. at its
+            # end it clears `last_verify`, so the status no longer shows the difference.
+            self._resync.delete_memos()
         self._post(on.VerifyEnded(order.session, differences, not_compared))
         return result
 

@@ -276,8 +276,12 @@ class Resync:
                 raise _said_by_peer(answer["error"])
         found = self._found.pop(token, [])
         if answer["more"] and mode is PassMode.VERIFY:
-            cause = f"more than {len(found):,} names differed while both copies were in use"
-            raise FarmError("verify", cause, "Order a resync, or verify when less is written")
+            cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
+            step = (
+                "Verify again when less is written. If it stays so, see `dmesg` on both nodes, and find out which copy "
+                "is right: a resync overwrites the secondary's"
+            )
+            raise FarmError("verify", cause, step)
         return answer["progress"], found
 
     @asynccontextmanager

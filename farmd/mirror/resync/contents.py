@@ -84,8 +84,9 @@ class FileSender:
 
         Without ranges, only the size is compared. If it differs, the file counts as missing.
 
-        `whole`: the target makes the file anew if it lacks it, or if its file has more names. So the ranges must cover
-        the file, and its other names must follow. Otherwise the target reports the file as missing.
+        With `whole`, the target makes the file anew if it lacks it, or if its file has more names. The caller must then
+        give ranges that cover the file, and send its other names: the target checks neither. Without `whole`, the
+        target reports a file that it lacks, or that has another number of names, as missing.
 
         Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
         """
