@@ -182,10 +182,11 @@ class Comparisons:
                 return again, found
         except TimeoutError as error:
             cause = (
-                f"{len(names)} names changed while they were compared, and could not be compared again in the "
-                f"{freeze_s:g} s for which changes may be frozen"
+                f"some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s "
+                "for which changes may be frozen. They may only have been in use, or the copies may really differ"
             )
-            raise TimedOut("verify", cause, f"Try again, and {WRITE_LESS}") from error
+            step = f"Until a verify ends well, do not take the copies for equal. For the next try, {WRITE_LESS}"
+            raise TimedOut("verify", cause, step) from error
         finally:
             resync.running = None
 
