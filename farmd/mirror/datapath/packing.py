@@ -107,8 +107,9 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     if others and not any((folder / flag).exists() for flag in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
         step = (
-            "Remove the mirror or its module, unless you are doing that now. "
-            f"Then move either {IMAGE_FILE} or all files beside it out of the directory, and begin again"
+            "If the mirror still exists on this node, remove it or its module: the image and the files both stay. "
+            f"Then move either {IMAGE_FILE} or all files beside it out of the directory. "
+            "To mirror the directory again, create the mirror or add the module anew"
         )
         raise Refused(IMAGE_FILE, cause, step)
     sync_folder(backing)  # The image's name is durable before any file goes.

@@ -223,7 +223,12 @@ class Resync:
             cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
             for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
                 cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
-            raise FarmError("resync", cause, "Unmount, move or remove it; is something else writing there?")
+            step = (
+                "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
+                "stop the program that holds a lease on it or writes to it without the mirror. The resync is tried "
+                "again. What you remove on the primary is removed from both copies"
+            )
+            raise FarmError("resync", cause, step)
         await self.attach_stream(primary, epoch)
 
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
