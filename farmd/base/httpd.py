@@ -188,8 +188,9 @@ class _Connection(H11Protocol):
         if self._limits is None:
             return
         self._end = self.loop.call_later(self._limits.patience_s, self._judge)
-        if len(self.connections) > self._limits.connections and len(self._others()) >= self._limits.connections:
-            self._close_one_of(self._others())
+        most = self._limits.connections
+        if len(self.connections) > most and len(others := self._others()) >= most:
+            self._close_one_of(others)
 
     def _others(self) -> list[_Connection]:
         others = (each for each in self.connections if isinstance(each, _Connection) and each is not self)
