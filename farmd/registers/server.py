@@ -3,9 +3,9 @@
 
     python -m farmd.registers.server --listen HOST:PORT --folder FOLDER --keys FOLDER [--alone]
 
-A caller sends one line of JSON over mutual TLS 1.3, and gets one line back when the answer is durable. In a farm a
-majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER. With
-`--alone` this server is the only voter, and answers only the mirror's two nodes, each for itself.
+A caller sends a request of `farmd.base.lineformat` over mutual TLS 1.3, and gets the answer when it is durable. In a
+farm a majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER.
+With `--alone` this server is the only voter, and answers only the mirror's two nodes, each for itself.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ import ssl
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from farmd.base.accepting import BACKLOG, Acceptor
-from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
+from farmd.base.errors import BadRequest, FarmError, KernelError, reason, reason_and_file
+from farmd.base.lineformat import Message, answer_line
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
 from farmd.mirror.connection.keys import Keys, check_name, node_name
@@ -57,28 +57,36 @@ class RegisterServer:
         if era != self.era:
             writer.transport.abort()
             return
-        answer: dict[str, Any] = {}
+        answer: Message | FarmError = {}
         self._callers.add(writer)
-        with contextlib.suppress(OSError):  # TimeoutError is one, too
-            while "error" not in answer:
-                try:
-                    async with asyncio.timeout(_IDLE_S):
-                        line = await reader.readline()
-                    if not line:
-                        break
-                    ask = read_ask(json.loads(line))
-                    if self._only_nodes:
-                        self._check_caller(writer.get_extra_info("ssl_object"), ask)
-                    answer = answer_data(self._disk.answer(ask))
-                except TimeoutError:
+        with contextlib.suppress(OSError, ValueError):  # A time-out, a broken connection, or a line that is too long.
+            while not isinstance(answer, FarmError):
+                async with asyncio.timeout(_IDLE_S):
+                    line = await reader.readline()
+                if not line:
                     break
-                except (ValueError, LookupError, TypeError, RecursionError, OSError, FarmError) as error:
-                    answer = {"error": reason_and_file(error)}
-                writer.write(json.dumps(answer).encode() + b"\n")
+                number, answer = self._answer(line, writer.get_extra_info("ssl_object"))
+                writer.write(answer_line(number, answer))
                 async with asyncio.timeout(TIMEOUT_S):
                     await writer.drain()
         self._callers.discard(writer)
         writer.close()
+
+    def _answer(self, line: bytes, tls: ssl.SSLObject) -> tuple[int, Message | FarmError]:
+        """The number of the request in `line`, or 0 if it has none; and its answer or refusal."""
+        number = 0
+        try:
+            request = json.loads(line)
+            number, ask = request["n"], read_ask(request)
+            if self._only_nodes:
+                self._check_caller(tls, ask)
+            return number, answer_data(self._disk.answer(ask))
+        except FarmError as error:
+            return number, error
+        except OSError as error:
+            return number, KernelError("its registers", reason_and_file(error), "Mend that disk")
+        except (ValueError, LookupError, TypeError, RecursionError) as error:
+            return number, BadRequest("the request", reason(error), "Run the same version of farmd on all servers")
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
         """Raise PeerError or ValueError unless a node asks, and a new value names that node as its holder.

@@ -50,8 +50,6 @@ def answer_data(answer: VoterAnswer) -> dict[str, Any]:
 
 def read_answer(ask: VoterAsk, data: Any) -> VoterAnswer:
     """The inverse: the answer to `ask`. Raises ValueError, LookupError or TypeError."""
-    if "error" in data:
-        raise ValueError(data["error"])
     forgot = frozenset(map(nodes_of, data["forgot"]))
     return VoterAnswer(ask, read_cell(data), read_roll(data["roll"]), frozenset(data["names"]), forgot)
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asks the farm's voters for registers, over TLS, by the rules of `farmd.registers.majority`.
 
-Each question and each answer is one line of JSON. `farmd.registers.server` answers.
+Questions and answers are the lines of `farmd.base.lineformat`. `farmd.registers.server` answers.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any
 
-from farmd.base.errors import PeerError, reason
+from farmd.base.errors import FarmError, PeerError, reason
+from farmd.base.lineformat import Message, opened, request_line
 from farmd.model.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
@@ -116,16 +116,19 @@ class _VoterConnection:
                     self.trouble = ""
                     self.standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
                     return self.voter, answer
-                except (OSError, ValueError, LookupError, TypeError) as error:
+                except (OSError, FarmError, ValueError, LookupError, TypeError) as error:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
-                        self.trouble = reason(error)
+                        self.trouble = (
+                            f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else reason(error)
+                        )
                         return self.voter, None
                 except asyncio.CancelledError:
                     self._hang_up()
                     raise
 
-    async def _talk(self, question: Any) -> Any:
+    async def _talk(self, question: Message) -> Message:
+        """Ask, and return the answer. Raises the voter's refusal."""
         if self._streams is None:
             tls = await asyncio.to_thread(self._tls)
             self._streams = await asyncio.open_connection(
@@ -136,8 +139,11 @@ class _VoterConnection:
                 ssl_shutdown_timeout=_ROUND_S,
             )
         reader, writer = self._streams
-        writer.write(json.dumps(question).encode() + b"\n")
-        return json.loads(await reader.readline())
+        writer.write(request_line("register", 1, question))  # Only one request is under way, so one number will do.
+        answer = opened(json.loads(await reader.readline()))
+        if isinstance(answer, FarmError):
+            raise answer
+        return answer
 
     async def close(self) -> None:
         """Hang up; the next question connects anew."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
+import json
 import os
 import resource
 import socket
@@ -22,6 +23,7 @@ import pytest
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError, Refused
 from farmd.base.handles import scoped
+from farmd.base.lineformat import opened
 from farmd.base.tls import unchecked
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, check, load, save
@@ -454,7 +456,9 @@ def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
 
 
 @pytest.mark.parametrize("line", [b"x" * 5000, b"[" * 4000 + b"\n", b"[]\n", b"\xff\n"])
-def test_registers_answer_garbage_and_close(tmp_path: Path, line: bytes) -> None:
+def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_without_end(
+    tmp_path: Path, line: bytes
+) -> None:
     async def check() -> bytes:
         serve = RegisterServer(VoterDisk(tmp_path, ALONE)).serve
         async with await asyncio.start_server(serve, "127.0.0.1", 0, limit=4096) as listener:
@@ -464,7 +468,8 @@ def test_registers_answer_garbage_and_close(tmp_path: Path, line: bytes) -> None
             writer.close()
             return said
 
-    assert b"error" in asyncio.run(check())
+    said = asyncio.run(check())
+    assert isinstance(opened(json.loads(said)), BadRequest) if line.endswith(b"\n") else not said
 
 
 def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
