@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farm.toml` says, as values. `farmd.config.farmfile` reads it; nothing here touches a file."""
+"""What `farm.toml` and the modules beside it say, as values. `farmd.config.farmfile` reads them.
+
+`ClusterConfig` is about the servers, and `ApplicationsConfig` about what runs on them. Neither knows the other.
+`FarmConfig` has both, for the code that needs both.
+"""
 
 from __future__ import annotations
 
@@ -193,14 +197,17 @@ class ClusterConfig:
         return next((member for member in self.members if member.name == name), None)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FarmConfig(ClusterConfig):
-    """The whole of a valid `farm.toml` with the modules beside it: a cluster and what runs on it.
+@dataclass(frozen=True, kw_only=True)
+class ApplicationsConfig:
+    """What runs on a cluster: a list of modules, and the numbered tables that the filter needs for their traffic.
 
-    The reader enforces that groups and rules are in index order, every rule names a VIP and a group that exist, and
-    `weights[g]` names every serving member.
+    The reader makes the tables from the VIPs and rules of all modules. It adds the `[[vip]]` and `[[rule]]` tables of
+    `farm.toml`, which are for applications that farmd does not start. Groups and rules are in index order, every rule
+    names a VIP and a group that exist, and `weights[g]` names every serving member.
     """
 
+    modules: tuple[ModuleConfig, ...] = ()
+    """Applications under farmd's care, each with its VIPs, rules, scripts and checks."""
     vips: tuple[Address, ...]
     groups: tuple[Group, ...]
     rules: tuple[Rule, ...]
@@ -212,13 +219,21 @@ class FarmConfig(ClusterConfig):
     """After this long, connections of moved buckets are no longer kept."""
     outside_vips: frozenset[Address] = frozenset()
     """VIPs that a balancer outside has and this host has not: it rewrites them to a node's own address."""
-    modules: tuple[ModuleConfig, ...] = ()
-    """Applications under farmd's care. Their VIPs, groups and rules are among those above."""
 
     @property
     def single(self) -> frozenset[str]:
         """The modules whose clients are all on one node at a time."""
         return frozenset(module.name for module in self.modules if module.has_one_owner)
+
+    @property
+    def host_vips(self) -> tuple[Address, ...]:
+        """The VIPs that farmd puts on each host."""
+        return tuple(vip for vip in self.vips if vip not in self.outside_vips)
+
+
+@dataclass(frozen=True, kw_only=True)
+class FarmConfig(ClusterConfig, ApplicationsConfig):
+    """A valid `farm.toml` with the modules beside it: a cluster, and what runs on it."""
 
     @property
     def fenced(self) -> frozenset[int]:
@@ -235,11 +250,6 @@ class FarmConfig(ClusterConfig):
             if group.name in pairs
         }
 
-    @property
-    def host_vips(self) -> tuple[Address, ...]:
-        """The VIPs that farmd puts on this host."""
-        return tuple(vip for vip in self.vips if vip not in self.outside_vips)
-
     def reached(self, host: str) -> str:
         """Where this node serves the clients of `host`: at its own address, if a balancer outside has that VIP."""
         outside = next((vip for vip in self.outside_vips if str(vip) == host), None)
@@ -249,7 +259,7 @@ class FarmConfig(ClusterConfig):
         return str(next((address for address in own if address.version == outside.version), own[0]))
 
 
-def given_up(before: FarmConfig, after: FarmConfig) -> list[str]:
+def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
     """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`."""
 
     def is_served(old: Rule) -> bool:

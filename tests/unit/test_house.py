@@ -9,11 +9,13 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import fields
 from functools import cache
 from pathlib import Path
 
 import pytest
 
+from farmd.config.farmconfig import ApplicationsConfig, ClusterConfig, FarmConfig
 from tests import diagrams
 
 ROOT = Path(__file__).parents[2]
@@ -193,6 +195,17 @@ def test_only_one_module_imports(library: str) -> None:
     users = {_shown(path) for path in PACKAGE for module, _ in _imports(path) if module.split(".")[0] == library}
 
     assert users == {ONLY_IN[library]}
+
+
+def test_the_cluster_and_its_applications_are_apart_in_the_configuration() -> None:
+    cluster, applications, both = (
+        {field.name for field in fields(each)} for each in (ClusterConfig, ApplicationsConfig, FarmConfig)
+    )
+
+    assert cluster >= {"members", "voters", "timing", "delivery", "interfaces"}
+    assert applications >= {"modules", "vips", "rules", "groups"}
+    assert not cluster & applications
+    assert both == cluster | applications
 
 
 def test_every_room_is_in_the_plan() -> None:
