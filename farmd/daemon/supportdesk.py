@@ -14,6 +14,7 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.base.bundle import bundle
+from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, KernelError
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.part import ApiPath, Part
@@ -85,7 +86,7 @@ class SupportDesk(Part):
                 if isinstance(answer, FarmError):
                     silent.append(str(answer))
                 texts[node] = {"error.txt": f"{answer}\n"} if isinstance(answer, FarmError) else answer.data
-        folder = f"farmd-support-{time.strftime('%Y%m%d-%H%M%S')}"
+        folder = f"farmd-support-{utc_text(timespec='seconds').replace(':', '')}"
         packed = await asyncio.to_thread(bundle, folder, texts)
         file = base64.b64encode(packed).decode()
         return {"name": f"{folder}.tar.gz", "file": file, "nodes": list(texts), "silent": silent}

@@ -10,9 +10,9 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 
+from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import writing
 from farmd.base.phrases import last_line_of
@@ -159,7 +159,7 @@ class ScriptRunner:
         self.logs.mkdir(parents=True, exist_ok=True)
         for old in self._every_log()[: -_KEPT_LOGS + 1]:
             old.unlink(missing_ok=True)
-        now = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%S.%f")
+        now = utc_text(timespec="microseconds").replace(":", "")
         log = self.logs / f"userlog_{now}_{script}.ulog"
         log.touch()
         return log

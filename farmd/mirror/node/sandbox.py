@@ -30,6 +30,8 @@ from farmd.base.errors import FarmError, KernelError, reason_and_file
 from farmd.base.lineformat import Message, answer_line
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernelmounts import bind, remount
+from farmd.mirror.datapath.native import library
+from farmd.mirror.resync.attributes import give_owner_and_mode
 
 _EMPTY = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
 _HERE, _RECURSIVE, _READ_ONLY = -100, 0x8000, 1
@@ -73,6 +75,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
 
 
 def _set_up_mounts_and_loopback(sandbox: Sandbox) -> None:
+    library()  # Load it now: it may lie in a folder that is about to be hidden.
     clones = {Path(path): os.open(clone, os.O_PATH) for path, clone in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
     for folder in map(Path, _EMPTY):
@@ -96,8 +99,9 @@ def _empty(folder: Path) -> None:
     libc.call("mount", b"farmd-trial", os.fsencode(folder), b"tmpfs", 0, b"mode=1777")
     for name, about in inside:
         (folder / name).mkdir()
-        os.chown(folder / name, about.st_uid, about.st_gid)
-        (folder / name).chmod(about.st_mode & 0o7777)
+        made = os.open(folder / name, os.O_PATH)
+        give_owner_and_mode(made, about)
+        os.close(made)
 
 
 def _run(sandbox: Sandbox, script: Path) -> tuple[int, float]:
