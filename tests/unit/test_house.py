@@ -85,8 +85,9 @@ ONLY_IN = {"tomllib": "farmd/config/tomltext.py", "uvicorn": "farmd/base/httpd.p
 
 TABLE = "TRANSITIONS"
 """How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
-NO_ROOM = {"README.md", "failures.md"}
-"""Design pages that describe no room."""
+NO_ROOM = {"README.md", "failures.md", "processes.md"}
+"""Design pages that describe no single room."""
+DESIGN = ROOT / "docs/design"
 
 MAX_LINES = 420
 MAX_FUNCTION_LINES = 48
@@ -369,15 +370,20 @@ def test_no_file_has(what: str) -> None:
     assert found == []
 
 
-def test_a_design_page_describes_each_room() -> None:
-    """The table of pages says which rooms each one describes."""
-    rows = [line.split("|") for line in (ROOT / "docs/design/README.md").read_text().splitlines() if line[:3] == "| ["]
-    described = [room.strip() for row in rows for room in row[3].split(",") if room.strip()]
+@cache
+def _design_pages() -> dict[str, str]:
+    """The name of each room's design page, as the table of rooms in ARCHITECTURE.md links it."""
+    row = re.compile(r"(?m)^\| \[`farmd/([\w/]+?)(?:/|\.py)`\]\(docs/design/([\w-]+\.md)\)")
+    return {path.replace("/", "."): page for path, page in row.findall((ROOT / "ARCHITECTURE.md").read_text())}
 
-    assert sorted(described) == sorted(MAY_IMPORT)
-    assert {str(re.search(r"\((.+)\)", row[1])[1]) for row in rows} == {  # type: ignore[index]
-        path.name for path in (ROOT / "docs/design").glob("*.md") if path.name != "README.md"
-    }
+
+def test_each_room_has_a_design_page_of_its_own() -> None:
+    pages = _design_pages()
+    listed = re.findall(r"(?m)^\| `([\w.]+)` \| \[.+?\]\((.+?)\)", (DESIGN / "README.md").read_text())
+
+    assert sorted(pages) == sorted(MAY_IMPORT)
+    assert sorted(pages.values()) == sorted({path.name for path in DESIGN.glob("*.md")} - NO_ROOM)
+    assert listed == list(pages.items())
 
 
 def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
@@ -388,8 +394,7 @@ def test_each_state_diagram_is_drawn_from_a_table_as_that_is_now() -> None:
     assert [name for name, text in pages.items() if diagrams.redrawn(text) != text] == [], "run `make diagrams`"
 
 
-def test_each_table_of_transitions_is_on_a_design_page() -> None:
-    texts = [path.read_text() for path in diagrams.PAGES if path.parent.name == "design"]
+def test_each_table_of_transitions_is_on_the_page_of_its_room() -> None:
     tables = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), name)
         for path in PACKAGE
@@ -397,21 +402,46 @@ def test_each_table_of_transitions_is_on_a_design_page() -> None:
         for name in _made_by(node)
         if name.endswith(TABLE)
     }
+    drawn = {
+        (room, module, name)
+        for room, page in _design_pages().items()
+        for _, module, name in diagrams.BLOCK.findall((DESIGN / page).read_text())
+    }
 
-    assert {(module, name) for text in texts for _, module, name in diagrams.BLOCK.findall(text)} == tables
+    assert drawn == {(_room(module), module, name) for module, name in tables}
 
 
-@pytest.mark.parametrize("page", sorted({path.name for path in ROOT.glob("docs/design/*.md")} - NO_ROOM))
-def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(page: str) -> None:
-    text = (ROOT / "docs/design" / page).read_text()
+@pytest.mark.parametrize("room", MAY_IMPORT)
+def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(room: str) -> None:
+    text = (DESIGN / _design_pages()[room]).read_text()
     terms, invariant, _ = text.partition("\n## ")[0].partition("**Never untrue:**")
-    failures = text.partition("\n## When something fails\n")[2].partition("\n## ")[0]
+    failures, roads = (
+        text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+        for title in ("When something fails", "Roads not taken")
+    )
 
-    assert re.search(r"\n- .*\*\*\w", terms)
+    assert re.search(r"\n- .*\*\*[\w`]", terms)
     assert invariant
-    assert "\n|---" in failures or "[The table](failures.md)" in failures
-    assert "\n## Roads not taken\n" in text
+    assert "\n|---" in failures
+    assert "\n- " in roads
     assert "stateDiagram" in text or re.search(r"(no|state)\sdiagram", text), "draw its states, or say why not"
+
+
+def _anchors(page: Path) -> set[str]:
+    """The names by which links reach the headings of a page."""
+    headings = re.findall(r"(?m)^#+ (.+)", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_each_link_between_documents_leads_to_a_file_and_a_heading() -> None:
+    wrong = []
+    for page in (path for path in FILES if path.suffix == ".md"):
+        for file, anchor in re.findall(r"\]\(([^\s:#)]*)(?:#([^\s)]+))?\)", page.read_text()):
+            target = page.parent / file if file else page
+            if not target.exists() or (anchor and anchor not in _anchors(target)):
+                wrong.append(f"{_shown(page)}: {file}#{anchor}")
+
+    assert wrong == []
 
 
 def test_the_licence_is_the_whole_standard_text() -> None:
