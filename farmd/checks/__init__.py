@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What tells whether an application is well: one file a kind of check, one small interface (`check`), one list."""
+"""What tells whether an application is well: one file a kind of check, one small interface (`probe`), one list."""

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.accepting import BACKLOG, Acceptor
-from farmd.base.errors import BadRequest, FarmError, KernelError, reason, reason_and_file
+from farmd.base.errors import BadRequest, FarmError, reason, reason_and_file
 from farmd.base.lineformat import Message, answer_line
 from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
@@ -83,10 +83,8 @@ class RegisterServer:
             return number, answer_data(self._disk.answer(ask))
         except FarmError as error:
             return number, error
-        except OSError as error:
-            return number, KernelError("its registers", reason_and_file(error), "Mend that disk")
-        except (ValueError, LookupError, TypeError, RecursionError) as error:
-            return number, BadRequest("the request", reason(error), "Run the same version of farmd on all servers")
+        except (ValueError, LookupError, TypeError, RecursionError, OSError) as error:
+            return number, FarmError("the register", reason_and_file(error), "Mend that, then try again")
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
         """Raise PeerError or ValueError unless a node asks, and a new value names that node as its holder.

@@ -120,7 +120,7 @@ class _VoterConnection:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
                         self.trouble = (
-                            f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else reason(error)
+                            error.cause if isinstance(error, FarmError) else reason(error)
                         )
                         return self.voter, None
                 except asyncio.CancelledError:

@@ -469,7 +469,7 @@ def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_wi
             return said
 
     said = asyncio.run(check())
-    assert isinstance(opened(json.loads(said)), BadRequest) if line.endswith(b"\n") else not said
+    assert isinstance(opened(json.loads(said)), FarmError) if line.endswith(b"\n") else not said
 
 
 def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
