@@ -119,9 +119,7 @@ class _VoterConnection:
                 except (OSError, FarmError, ValueError, LookupError, TypeError) as error:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
-                        self.trouble = (
-                            error.cause if isinstance(error, FarmError) else reason(error)
-                        )
+                        self.trouble = error.cause if isinstance(error, FarmError) else reason(error)
                         return self.voter, None
                 except asyncio.CancelledError:
                     self._hang_up()
