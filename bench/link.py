@@ -27,11 +27,8 @@ def see_rsync() -> None:
 
 
 @contextmanager
-def link(gbit: int, served: Path, folder: Path) -> Iterator[None]:
-    """A token bucket of `gbit` in each direction; the daemon serves `served` in the source's namespace."""
-    config = folder / "rsyncd.conf"
-    config.write_text(f"use chroot = no\nuid = root\ngid = root\n[source]\npath = {served}\n")
-    daemon = None
+def shaped(gbit: int) -> Iterator[None]:
+    """Both namespaces, joined by a token bucket of `gbit` in each direction."""
     try:
         for namespace in (SOURCE, TARGET):
             subprocess.run(["ip", "netns", "add", namespace], check=True)
@@ -42,13 +39,23 @@ def link(gbit: int, served: Path, folder: Path) -> Iterator[None]:
             subprocess.run(["ip", "-n", namespace, "link", "set", device, "up"], check=True)
             shape = ["tbf", "rate", f"{gbit}gbit", "burst", "2mb", "latency", "20ms"]
             subprocess.run(["tc", "-n", namespace, "qdisc", "add", "dev", device, "root", *shape], check=True)
-        serve = ["rsync", "--daemon", "--no-detach", "--port=873", f"--config={config}"]
-        daemon = subprocess.Popen(inside(SOURCE, serve))
-        time.sleep(1)
         yield
     finally:
-        if daemon:
-            daemon.terminate()
-            daemon.wait(10)
         for namespace in (SOURCE, TARGET):
             subprocess.run(["ip", "netns", "delete", namespace], check=False, capture_output=True)
+
+
+@contextmanager
+def link(gbit: int, served: Path, folder: Path) -> Iterator[None]:
+    """The shaped link; the daemon serves `served` in the source's namespace."""
+    config = folder / "rsyncd.conf"
+    config.write_text(f"use chroot = no\nuid = root\ngid = root\n[source]\npath = {served}\n")
+    serve = ["rsync", "--daemon", "--no-detach", "--port=873", f"--config={config}"]
+    with shaped(gbit):
+        daemon = subprocess.Popen(inside(SOURCE, serve))
+        try:
+            time.sleep(1)
+            yield
+        finally:
+            daemon.terminate()
+            daemon.wait(10)

@@ -80,11 +80,15 @@ class LogPair:
         """A new, confined process for the target; the directory's descriptor in it."""
         self.pair.secondary.close()
         folders = [os.open(path, os.O_RDONLY | os.O_DIRECTORY) for path in (self.copy, self.receiver_folder)]
-        self.pair.secondary = EngineProcess(*folders)
+        self.pair.secondary = self.new_target(*folders)
         self.pair.secondary.do("confine", root=folders[0], receiver_folder=folders[1], readable=[])
         for fd in folders:
             os.close(fd)
         return folders[0]
+
+    def new_target(self, *inherited: int) -> EngineProcess:
+        """The target's process, not confined yet."""
+        return EngineProcess(*inherited)
 
     def patch(self, theirs: socket.socket, root: int, their_log: Bitmap) -> None:
         """The target takes a failback from `theirs`; "passed" is its last word."""
