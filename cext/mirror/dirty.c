@@ -12,9 +12,9 @@
 // also compares the extents that coarse events named between the last checkpoint and the loss of the peer.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
-// name, or is renamed or truncated while it is large. So is a file of which one change touches more than 16 GiB. A
-// directory that is made, moved or removed is reported by name (dirty_name). While the peer is away, a file that loses
-// one of several names is reported as a whole, too (dirty_remove).
+// name, or is renamed, truncated or removed while it is large. So is a file of which one change touches more than
+// 16 GiB. A directory that is made, moved or removed is reported by name (dirty_name). While the peer is away, a file
+// that loses one of several names is reported as a whole, too (dirty_remove).
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -196,8 +196,8 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// Reports the file that loses this name, if it has further names or a rename moves or replaces it. Sets `*deep` if it
-// is a directory. 0 or -errno.
+// Reports the file that loses this name, if it is large, has further names, or a rename moves or replaces it. Sets
+// `*deep` if it is a directory. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
@@ -209,7 +209,8 @@ static int report_file_at(struct mirror *fs, struct inode *dir, const char *name
 	if (error)
 		return error == -ENOENT ? 0 : error;
 	*deep |= S_ISDIR(st.st_mode);
-	if (!S_ISDIR(st.st_mode) && (st.st_nlink > 1 || (is_renamed && S_ISREG(st.st_mode))))
+	if (!S_ISDIR(st.st_mode) &&
+	    (st.st_nlink > 1 || (S_ISREG(st.st_mode) && (is_renamed || st.st_size > SMALL_BYTES))))
 		dirty_report(fs, MIRROR_EVENT_WHOLE, inode, 0, 0);
 	inode_forget(fs, inode, 1);
 	return 0;
@@ -221,11 +222,26 @@ static bool is_paired(struct mirror *fs)
 	return fs->state == MIRROR_PAIRED;
 }
 
+// One system call, so that removing small files stays cheap. False if it fails.
+static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
+{
+	int at = inode_get(fs, dir);
+	struct stat st;
+	bool small = at >= 0 && !fstatat(at, name, &st, AT_SYMLINK_NOFOLLOW) && st.st_size <= SMALL_BYTES;
+
+	inode_put(dir, at);
+	return small;
+}
+
+// A large file is reported before it is removed. Else: 1. A program removes it and writes another of the same name and
+// size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the sizes.
+//
 // A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
 // file's contents into it. So the next round must compare the file under a name that stays.
 int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory)
 {
-	int error = is_directory || is_paired(fs) ? 0 : report_file_at(fs, dir, name, false, &is_directory);
+	bool name_is_enough = is_directory || (is_paired(fs) && is_small_at(fs, dir, name));
+	int error = name_is_enough ? 0 : report_file_at(fs, dir, name, false, &is_directory);
 
 	return error ? error : dirty_name(fs, dir, name, is_directory);
 }

@@ -95,6 +95,10 @@ class HookedPair(LogPair):
         self.kill_primary()
         self.pair.secondary.kill()
         subprocess.run(["sh", "-ec", f"rm -r {self.copy}/*; cp -a {saved}/. {self.copy}"], check=True)
+        return self.change_roles()
+
+    def change_roles(self) -> Bitmap:
+        """Both processes have ended. The peer becomes primary. Returns the log of the old primary."""
         self.backing, self.copy = self.pair.backing, self.pair.copy = self.copy, self.backing
         theirs = self.log()
         journalfile.clear(self.journal, MIRROR)
@@ -246,6 +250,25 @@ def test_both_nodes_lose_power_after_a_large_file_was_sent(pair: HookedPair) -> 
     os.utime(pair.copy / "d/a", ns=(0, 0))
     pair.kill_primary()
     pair.start()
+    pair.check(theirs)
+
+
+def test_a_power_loss_brings_back_a_large_file_that_was_replaced_by_one_of_its_size(pair: HookedPair) -> None:
+    """The peer has the new file and takes over. The old primary's disk has never got that file."""
+    large_files(pair)
+    pair.fail_back()
+    pair.await_empty_log()
+    path = pair.backing / "d/a"
+    contents, (removed,) = path.read_bytes(), marking(path, ExtentKind.WHOLE).marks
+    subprocess.run(["sh", "-ec", "rm a; cp x a"], cwd=pair.mount / "d", check=True)
+    pair.await_acks()
+    pair.kill_primary()
+    pair.pair.secondary.kill()
+    path.unlink()
+    path.write_bytes(contents)
+    theirs = pair.change_roles()
+    if removed in theirs.marks:  # After a real power loss the file has its old handle again.
+        theirs.marks |= marking(path, ExtentKind.WHOLE).marks
     pair.check(theirs)
 
 
