@@ -24,10 +24,11 @@ from typing import Any
 
 from bench.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
 from bench.report import RESULTS, publish, table
-from tests.sim.mirror.mutants import Mutant, mutated
+from tests.sim.mirror.mutants import ModelFault, Mutant, mutated
 from tests.sim.mirror.storm import Outcome, play
 
 HOUR_NS = 3_600_000_000_000
+HUNTED = {"mutants": Mutant, "model_faults": ModelFault}
 
 
 def histories(first: int, count: int, jobs: int, *, aimed: bool = False) -> dict[str, object]:
@@ -62,9 +63,8 @@ def caught(seed: int) -> str | None:
 
 
 def hunt(name: str, limit: int) -> Catch:
-    """The first seed below `limit` that exposes a mutant."""
-    mutant = Mutant[name]
-    with mutated(mutant):
+    """The first seed below `limit` that exposes a mutant, or a fault of the model."""
+    with mutated(Mutant[name] if name in Mutant.__members__ else ModelFault[name]):
         return first_catch(name, limit, caught)
 
 
@@ -74,14 +74,15 @@ def show(results: dict[str, Any]) -> None:
         if part in results:
             rows = [(name, short(value)) for name, value in results[part].items()]
             print(table((part, ""), rows), end="\n\n")
-    if "mutants" in results:
-        print(catches(results["mutants"]))
+    for part in HUNTED:
+        if part in results:
+            print(f"{part}:\n{catches(results[part])}", end="\n\n")
 
 
 def passed(results: dict[str, Any]) -> bool:
     """Nothing violated, every pair recovered, every mutant caught."""
     parts = [results.get(name, {}) for name in ("histories", "aimed")]
-    caught_all = all_caught(results.get("mutants", {}))
+    caught_all = all(all_caught(results.get(part, {})) for part in HUNTED)
     return caught_all and not any(part.get("violations") or part.get("not_recovered") for part in parts)
 
 
@@ -92,7 +93,7 @@ def main() -> int:
     parser.add_argument("--aimed", type=int, default=2_000, help="histories with aimed faults (0: none)")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--mutants", action="store_true", help="hunt every mutant")
+    parser.add_argument("--mutants", action="store_true", help="hunt every mutant, and every fault of the model")
     parser.add_argument("--limit", type=int, default=5_000, help="seeds to hunt a mutant with")
     options = parser.parse_args()
     known = RESULTS / "mirror_model.json"
@@ -102,12 +103,10 @@ def main() -> int:
     if options.aimed:
         results["aimed"] = histories(options.first, options.aimed, options.jobs, aimed=True)
     if options.mutants:
-        results["mutants"] = hunt_all(Mutant, hunt, options.limit, options.jobs)
-    path = publish(
-        "mirror_model", {name: results[name] for name in ("histories", "aimed", "mutants") if name in results}
-    )
+        results |= {part: hunt_all(each, hunt, options.limit, options.jobs) for part, each in HUNTED.items()}
+    path = publish("mirror_model", {name: results[name] for name in ("histories", "aimed", *HUNTED) if name in results})
     show(results)
-    print(f"\nwritten to {path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path}")
+    print(f"written to {path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path}")
     return 0 if passed(results) else 1
 
 

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The order of steps in a resync from the activity log. Pure: `logresync` carries the steps out, and so does the
-simulator in `tests/sim/mirror`, with crashes between any two.
+"""The order of steps in a resync from the activity log. Pure: `logresync` carries the steps out.
 
     first:   receive what the target's own log names
     rounds:  take the log -> send -> wait until it is applied -> (if it was much: sync both disks -> forget it)

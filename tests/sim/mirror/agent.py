@@ -39,7 +39,7 @@ from farmd.mirror.protocol.events import CopyIsIntact, Flushed, PeerLost, Recove
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.jobs import checkpoint, resync, verify
 from tests.sim.mirror.ledger import Violation
-from tests.sim.mirror.world import FlushEnd, Host, LossHandled, SendBitmap, Step
+from tests.sim.mirror.world import FlushEnd, Host, LossHandled, Step
 
 BOUNDS = (Bounds(extents=5, hot=3), Bounds(extents=64, hot=3))
 
@@ -118,10 +118,6 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
             data_path.receiving = data_path.session == command.session
             host.world.stream(command.session, over=False)
             host.before = command.before or host.before
-            host.commands.appendleft(SendBitmap(command.session))
-        case SendBitmap():
-            if data_path.session == command.session:
-                data_path.say_bitmap(_journal(host))
         case StopReceiving():
             data_path.receiving = False
             _still_whole(host)
@@ -160,15 +156,9 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
             raise AssertionError(f"no such command: {command}")
 
 
-def _journal(host: Host) -> Bitmap:
-    """What this node's journal names. Nothing is known to be equal if it cannot be trusted."""
-    bitmap = host.journal.read()
-    return Bitmap(everything=True) if bitmap is None or host.repairing else bitmap
-
-
 def _log_unsynced(host: Host, data_path: SimDataPath) -> None:
     """Until it is on this node's disk, a power loss could take what came from the last primary."""
-    bitmap = _journal(host)
+    bitmap = host.trusted_journal()
     if data_path.has_unsynced and not bitmap.everything:
         bitmap.everything = True
         host.journal.begin(bitmap)

@@ -14,11 +14,12 @@ from farmd.mirror.protocol.commands import Flush, Persist, SendToPeer
 from farmd.mirror.protocol.messages import Done, MirrorMessage, TargetReady
 from farmd.mirror.protocol.orders import Demote, Promote, ResyncOrder, VerifyOrder
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from tests.sim.mirror.disk import CELLS
+from tests.sim.mirror.datapath import Op
+from tests.sim.mirror.disk import CELLS, NAME, is_large
 from tests.sim.mirror.jobs import make_room
 from tests.sim.mirror.network import Wire
 from tests.sim.mirror.storm import STRUCK, Condition, History, Script
-from tests.sim.mirror.world import FlushEnd, Host, SendBitmap, Step
+from tests.sim.mirror.world import FlushEnd, Host, Step
 
 
 def draw_aim(history: History) -> Script:
@@ -97,7 +98,7 @@ def broken_beginning(history: History) -> Script:
     world.busy = False
     yield from _take_over(history, second)
     world.power_on(first)
-    yield _executed(first, lambda command: isinstance(command, SendBitmap))
+    yield lambda: world.is_under_way("resync", second)  # The target says what its log names.
     yield _later(history, 0.5)
     world.break_off(second.me, keep=0.0)
     yield _later(history, 0.5)
@@ -125,9 +126,23 @@ def cut_resync(history: History) -> Script:
     first, second = _pair(history)
     yield from _leave_behind(history, first, second)
     world.busy = False
-    yield lambda: world.is_under_way("extent", second)
+    yield lambda: world.is_under_way("resync", second)
     world.break_off(second.me, keep=0.0)
     yield _later(history, 0.05)
+
+
+def forgotten_round(history: History) -> Script:
+    """The log forgets a round of a resync, and one node loses power before the resync ends."""
+    world = history.world
+    first, second = _pair(history)
+    world.lazy = True
+    yield from _leave_behind(history, first, second)
+    data_path = first.data_path
+    if data_path is not None:
+        syncs = data_path.syncs
+        yield lambda: data_path.may_forget > syncs or history.roles() is not None
+        yield _later(history, 0.1)
+        world.crash(history.random.choice((first, second)), power=True)
 
 
 def late_room(history: History) -> Script:
@@ -136,7 +151,7 @@ def late_room(history: History) -> Script:
     first, second = _pair(history)
     world.lazy = True
     yield from _leave_behind(history, first, second)
-    yield lambda: world.is_under_way("extent", second)
+    yield lambda: world.is_under_way("resync", second)
     if first.data_path is not None:
         first.data_path.jobs.append(make_room(first.data_path))
     yield lambda: history.roles() is not None
@@ -309,9 +324,36 @@ def rot(history: History) -> Script:
     yield lambda: not world.rotten
 
 
+def revived(history: History) -> Script:
+    """A program replaces a large file by one of the same size. The peer gets that, and the primary loses power."""
+    world = history.world
+    first, second = _pair(history)
+    yield from _large_file_on_both_disks(history, first)
+    yield from _replace_name(history, first, large=True)
+    yield lambda: second.disk.content[NAME] == first.disk.content[NAME]
+    world.crash(first, power=True)
+
+
+def unfinished_file(history: History) -> Script:
+    """An old primary has removed a large file. The connection breaks while a resync makes that file there again."""
+    world = history.world
+    first, second = _pair(history)
+    yield from _large_file_on_both_disks(history, first)
+    world.break_off(second.me, (Wire.STREAM,))
+    yield from _replace_name(history, first, large=False)
+    world.crash(first, power=False)
+    world.notice(second)
+    yield from _take_over(history, second)
+    world.power_on(first)
+    yield lambda: first.disk.content[NAME] < 0
+    yield _later(history, 0.1)
+    world.notice(first)
+
+
 AIMS: tuple[Callable[[History], Script], ...] = (
-    switch, overtaken, relay, power_cut, broken_beginning, half_synced, cut_resync, late_room, torn, late_done,
-    slow_disk, whole_tree, struck_swap, second_thoughts, late_reading, crossed, rot,
+    switch, overtaken, relay, power_cut, broken_beginning, half_synced, cut_resync, forgotten_round, late_room,
+    torn, late_done, slow_disk, whole_tree, struck_swap, second_thoughts, late_reading, crossed, rot, revived,
+    unfinished_file,
 )  # fmt: skip
 
 
@@ -336,6 +378,25 @@ def _leave_behind(history: History, first: Host, second: Host) -> Script:
     yield lambda: first.data_path is None or first.data_path.state is MountState.ALONE
     yield _later(history, 0.01)
     world.cut = False
+
+
+def _replace_name(history: History, host: Host, *, large: bool) -> Script:
+    """A program removes the file at `NAME` and makes a new one, while no other program writes."""
+    world = history.world
+    world.busy = False
+    yield lambda: host.data_path is not None and not host.data_path.ops
+    assert host.data_path is not None
+    while is_large(world.ledger.new_version(0) + 1) != large:
+        pass
+    host.data_path.submit(op := Op((NAME,), False))
+    yield lambda: op.done_here
+
+
+def _large_file_on_both_disks(history: History, primary: Host) -> Script:
+    """`NAME` becomes a large file, and a checkpoint removes its mark from the log."""
+    yield from _replace_name(history, primary, large=True)
+    yield lambda: primary.data_path is not None and (log := primary.data_path.log) is not None and log.is_quiet
+    history.world.lazy = True
 
 
 def _take_over(history: History, host: Host) -> Script:

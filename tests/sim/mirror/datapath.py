@@ -2,7 +2,7 @@
 """A node's data path in the model: it does what the C code does, around the shipped activity log.
 
 Every stage of an operation is a step of its own, so that crashes, cuts and commands can come between any two. What the
-shipped code does in threads beside operations (resyncs, checkpoints, comparisons) is in `jobs`.
+shipped code does in threads beside operations (resyncs, checkpoints, comparisons) is in `jobs` and `fromlog`.
 """
 
 from __future__ import annotations
@@ -11,26 +11,24 @@ import random
 from collections import deque
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from farmd.mirror.activitylog.activitylog import ActivityLog, Bounds
-from farmd.mirror.activitylog.extents import Bitmap, Extent
+from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckGate, AckMode
-from farmd.mirror.protocol.events import ServingEnded
+from farmd.mirror.protocol.events import DisksSynced, ServingEnded
 from farmd.mirror.protocol.messages import MirrorMessage
-from tests.sim.mirror.disk import CELLS, Cell, coarse
-from tests.sim.mirror.network import Frame
+from tests.sim.mirror.disk import CELLS, NAME, Cell, coarse, handle_of_version, is_large
+from tests.sim.mirror.fromlog import ResyncReceiver, ResyncSocket
+from tests.sim.mirror.network import Frame, LinkBroken
 
 if TYPE_CHECKING:
     from tests.sim.mirror.world import Host
 
 Job = Generator[None, None, None]
 """Work of many steps. It goes on with each `next`, and may only wait."""
-
-
-class LinkBroken(Exception):
-    """The peer is lost in the middle of a job."""
 
 
 @dataclass(slots=True, eq=False)
@@ -54,6 +52,11 @@ def must_wait(mode: AckMode, op: Op) -> bool:
     return mode is AckMode.STRICT or (mode is AckMode.BARRIER and op.sync)
 
 
+def reported_whole(removed: int, made: int) -> list[int]:
+    """Which of two versions of `NAME` the C code reports as a whole: the large ones."""
+    return [version for version in (removed, made) if is_large(version)]
+
+
 class SimDataPath:
     """A node's data path, from one start to the next crash."""
 
@@ -75,8 +78,7 @@ class SimDataPath:
         self.jobs: list[Job] = []
         self._resync: Job | None = None
         self.verifying = False
-        self.target_bitmap: Bitmap | None = None
-        """What the target's activity log names."""
+        self.resync_socket: ResyncSocket | None = None
         self._reported: set[Cell] = set()
         self._events: deque[tuple[int, Callable[[], None]]] = deque()
         self._number = self._asked = self._confirmed = 0
@@ -89,7 +91,7 @@ class SimDataPath:
         """The numbers of the last DisksSynced, and of the last MayForget."""
         # As secondary.
         self.receiving = False
-        self.received = 0
+        self._receiver: ResyncReceiver | None = None
         self.has_unsynced = self.logs_unsynced = False
 
     # ---- mounting ----
@@ -199,13 +201,18 @@ class SimDataPath:
             self.disk.sync(op.cells)
             self._send_op(op, "sync")
         elif op.announced is None:
-            if not self.frozen and not self._locks:
+            if not self.frozen and not self._locks and not self._waits_for_directory(op):
                 self._announce(op)
         elif op.announced <= self._confirmed:
             for cell in op.cells:
-                op.versions[cell] = self.host.world.ledger.new_version(self.disk.content[cell])
+                if cell != NAME:
+                    op.versions[cell] = self.host.world.ledger.new_version(self.disk.content[cell])
                 self.disk.write(cell, op.versions[cell])
             self._send_op(op, "write")
+
+    def _waits_for_directory(self, op: Op) -> bool:
+        """The kernel lets one operation at a time change the names in a directory."""
+        return NAME in op.cells and any(NAME in each.cells and each.announced is not None for each in self.ops)
 
     def _announce(self, op: Op) -> None:
         """Tell the log what the change may touch. Coarse events must be in the journal before the change."""
@@ -216,10 +223,15 @@ class SimDataPath:
             whole = coarse(extent)
             if (whole, 0) not in self._reported:
                 self._reported.add((whole, 0))
-                self._asked = self.tell(lambda whole=whole: log.coarse(whole))  # type: ignore[misc]
+                self._asked = self.tell(partial(log.coarse, whole))
             if self.state is not MountState.PAIRED and cell not in self._reported:
                 self._reported.add(cell)
-                self.tell(lambda extent=extent, bit=bit: log.fine(extent, bit))  # type: ignore[misc]
+                self.tell(partial(log.fine, extent, bit))
+        if NAME in op.cells:
+            old = self.disk.content[NAME]
+            op.versions[NAME] = new = self.host.world.ledger.new_version(old)
+            for version in reported_whole(old, new):
+                self._asked = self.tell(partial(log.coarse, Extent(ExtentKind.WHOLE, handle_of_version(version))))
         op.announced = self._asked
 
     def _send_op(self, op: Op, kind: str) -> None:
@@ -282,6 +294,26 @@ class SimDataPath:
         finally:
             self._locks -= 1
 
+    def freeze(self) -> Job:
+        """Freeze changes. None is under way at the end."""
+        self.frozen = True
+        yield from self.between_changes()
+
+    def log_in(self, session: int) -> ActivityLog:
+        """The log, as long as this connection lives."""
+        if self.log is None or self.session != session:
+            raise LinkBroken
+        return self.log
+
+    def await_tally(self, session: int) -> Job:
+        """Both disks are synced. Wait until the core lets the log forget what they have."""
+        self.syncs = number = self.syncs + 1
+        self.host.tell(DisksSynced(session, number))
+        while self.may_forget < number:
+            self.log_in(session)
+            yield
+        self.log_in(session)
+
     @property
     def last_event(self) -> int:
         return self._number
@@ -300,24 +332,21 @@ class SimDataPath:
         """Send a frame, and return its number."""
         self.seq += 1
         self.sent = self.seq
-        self._transmit(Frame(kind, self.seq, cells or {}))
+        self.transmit(Frame(kind, self.seq, cells or {}))
         return self.seq
 
     def say(self, message: MirrorMessage) -> None:
         """Send a message. It may overtake data."""
-        self._transmit(Frame("message", message=message))
+        self.transmit(Frame("message", message=message))
 
-    def say_bitmap(self, bitmap: Bitmap) -> None:
-        """Tell the primary what this node's activity log names."""
-        self._transmit(Frame("bitmap", lines=bitmap.lines()))
-
-    def _transmit(self, frame: Frame) -> None:
+    def transmit(self, frame: Frame) -> None:
         if self.session is not None:
             self.host.world.transmit(self.host, self.session, frame)
 
     def connected(self, session: int) -> None:
-        self.session, self.target_bitmap = session, None
-        self.sent = self.received = self.applied = 0
+        self.session = session
+        self.resync_socket = self._receiver = None
+        self.sent = self.applied = 0
         self.durable.clear()
         self.when_durable.clear()
         self.compared.clear()
@@ -372,19 +401,25 @@ class SimDataPath:
                     self.tell(self.when_durable.pop(frame.seq))
             case "compared":
                 self.compared[frame.seq] = len(frame.cells)
-            case "bitmap":
-                self.target_bitmap = Bitmap()
-                self.target_bitmap.apply(frame.lines)
+            case "resync" if self.log is not None:
+                if self.resync_socket is not None and self.resync_socket.token == frame.seq:
+                    self.resync_socket.arrived.append(frame.data)
+            case "announce" if self.receiving:
+                self.host.note_change()
+                self._receiver = ResyncReceiver(self, frame.seq, self.host.trusted_journal())
+            case "resync" if self.receiving:
+                if self._receiver is not None and self._receiver.socket.token == frame.seq:
+                    self.has_unsynced = True
+                    self.host.half_synced |= self._receiver.apply(frame.data)
             case _ if self.receiving:
                 self._apply(frame)
-                self.received = frame.seq
 
     def _apply(self, frame: Frame) -> None:
-        """The secondary's part."""
+        """The secondary's part of the stream, and of a comparison."""
         self.has_unsynced = True
         if frame.kind == "digest":
             differ = {cell: 1 for cell, version in frame.cells.items() if self.disk.content[cell] != version}
-            self._transmit(Frame("compared", frame.seq, differ))
+            self.transmit(Frame("compared", frame.seq, differ))
             return
         if frame.kind in {"extent", "write", "repair"}:
             self.host.note_change()
@@ -395,7 +430,7 @@ class SimDataPath:
             self.disk.sync(frame.cells)
         elif frame.kind == "flush":
             self.disk.sync()
-        self._transmit(Frame("applied" if frame.kind in {"extent", "write"} else "durable", frame.seq))
+        self.transmit(Frame("applied" if frame.kind in {"extent", "write"} else "durable", frame.seq))
 
     def contents(self, extents: set[Extent] | None = None) -> dict[Cell, int]:
         """What the disk shows in these extents, or everywhere."""

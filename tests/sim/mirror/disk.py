@@ -19,9 +19,21 @@ CELLS: tuple[Cell, ...] = (
     *((Extent(ExtentKind.DATA, handle, number), bit) for handle in FILES for number in (0, 1) for bit in (1, 2)),
 )
 """A name and a small file in one directory, and two large files of two extents with two blocks in use each."""
+NAME = CELLS[0]
+"""A change of this cell removes the file of that name, and makes a new one. The version decides what kind it is."""
 HANDLES = tuple(dict.fromkeys(extent.handle for extent, _ in CELLS))
 MIRROR = bytes(range(16))
 HALF_BLOCKS = 24
+
+
+def is_large(version: int) -> bool:
+    """Whether this version of `NAME` is a file above 1 MiB."""
+    return version > 0 and version % 3 == 2
+
+
+def handle_of_version(version: int) -> bytes:
+    """The handle of the file that is this version of `NAME`."""
+    return b"n%d" % version
 
 
 def coarse(extent: Extent) -> Extent:

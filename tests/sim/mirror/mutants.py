@@ -21,18 +21,24 @@ from farmd.mirror.protocol.generation import Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Done
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.mirror.resync import steps
+from farmd.mirror.resync import logresync, steps
+from farmd.mirror.resync import round as round_module
+from farmd.mirror.resync.frames import Meta
+from farmd.mirror.resync.logresync import LogResync
+from farmd.mirror.resync.logtarget import LogResyncTarget
+from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import ResyncProgress, ResyncStep
 from farmd.model.nodes import NodeId
 from tests.sim.mirror import datapath
 from tests.sim.mirror import world as world_module
 from tests.sim.mirror.datapath import Op
+from tests.sim.mirror.disk import is_large
 from tests.sim.mirror.world import Host
 from tests.sim.patching import Patch, patched
 
 
 class Mutant(StrEnum):
-    """The safeguard that is missing. Rules are those in `farmd.mirror.protocol.core`."""
+    """The safeguard that the shipped code lacks. Rules are those in `farmd.mirror.protocol.core`."""
 
     # In the shipped core.
     ALONE_BEFORE_CAS = "alone before the compare-and-swap (rule 3)"
@@ -55,16 +61,29 @@ class Mutant(StrEnum):
     FAILURE_FORGOTTEN = "what a broken resync took is not sent again"
     NO_INHERITANCE = "a new primary does not log what it had received and not flushed (rule 4)"
     # In the shipped order of a resync's steps.
-    LOG_IGNORED = "a resync ignores the activity log of its target, a crashed primary (rule 5)"
     STALE_COPY = "the last round of a resync runs while changes go on"
     SETTLED_IN_CACHE = "differences leave the log when the peer has applied them, not when its disk has them"
     ACK_BEFORE_SWITCH = "`Done` is said while the primary still acknowledges alone (rule 6)"
     THAWED_EARLY = "changes go on before the stream is attached"
+    # In what the two ends of a shipped resync do.
+    LOG_IGNORED = "a resync ignores the activity log of its target, a crashed primary (rule 5)"
     DONE_OVERTAKES = "`Done` overtakes the data (rule 6)"
+    SOURCE_UNSYNCED = "the log forgets what a round sent, although the primary has not synced its own disk"
+    TARGET_UNSYNCED = "a target says that its disk has a round, although it has not synced it"
+    PATH_UNMARKED = "the primary does not mark a path before the target makes a file there"
+    STRAY_NAME_KEPT = "a target keeps a name that the primary's directory lacks"
     # In what the registers use, and in what a core takes for late.
     NO_ARBITER = "no arbiter (rule 2)"
     LATE_MESSAGES = "a message of an earlier session counts"
-    # In what stands in for C and for the node's files.
+
+
+class ModelFault(StrEnum):
+    """A rule is taken out of the models of the C code and of the node's files. That is no mutant of shipped code.
+
+    It shows that the rule is needed, and not that the shipped code keeps it.
+    """
+
+    REMOVAL_UNREPORTED = "a large file is removed without a mark of its own"
     SYNC_NOT_AWAITED = "a sync returns before both disks have the data"
     REPAIR_UNMARKED = "a repair that is cut leaves no mark"
     CHANGE_UNNOTED = "a resync's first change is not noted (rule 5)"
@@ -158,7 +177,6 @@ def _cleared_first(state: MirrorState, message: BecomeTarget) -> None:
     _on_become_target(state, message)
     for place, command in enumerate(state.out[before:], before):
         if isinstance(command, StartReceiving):
-            # The target still hands over what its journal names, once.
             state.out.insert(place + 1, ClearActivityLog())
             return
 
@@ -197,6 +215,22 @@ def _thawed_early(progress: ResyncProgress) -> Iterator[ResyncStep]:
         yield step
 
 
+_receive_bitmap, _sync = LogResync._receive_bitmap, LogResyncTarget._sync
+
+
+def _bitmap_dropped(self: LogResync) -> None:
+    _receive_bitmap(self)
+    self._work = RoundWork()
+
+
+def _never_durable(self: LogResyncTarget, meta: Meta, data: bytes) -> None:
+    _sync(self, meta | {"durable": False}, data)
+
+
+def _only_what_is_made(removed: int, made: int) -> list[int]:
+    return [made] if is_large(made) else []
+
+
 _is_late = MirrorCore._is_late
 
 
@@ -232,7 +266,7 @@ def _hand_forgotten(state: MirrorState, order: Promote) -> Refused | None:
     return _refusal(state, order)
 
 
-_PATCHES: dict[Mutant, list[Patch]] = {
+_PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.ALONE_BEFORE_CAS: [(source, "on_lost", _alone_at_once)],
     Mutant.CLAIM_REPLACED: [(claims, "claim_register", _not_recorded)],
     Mutant.CONSISTENT_BEFORE_FLUSH: [(target, "on_done", _durable_at_once)],
@@ -252,19 +286,24 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.FAILURE_FORGOTTEN: [(ActivityLog, "give_back", _forget_taken)],
     Mutant.NO_INHERITANCE: [(ActivityLog, "log_unsynced", _nothing)],
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
-    Mutant.LOG_IGNORED: [(steps, "resync_steps", _without(ResyncStep.RECEIVE_BITMAP))],
-    Mutant.STALE_COPY: [(steps, "resync_steps", _without(ResyncStep.FREEZE))],
-    Mutant.SETTLED_IN_CACHE: [(steps, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
-    Mutant.ACK_BEFORE_SWITCH: [(steps, "resync_steps", _without(ResyncStep.ATTACH))],
-    Mutant.THAWED_EARLY: [(steps, "resync_steps", _thawed_early)],
-    Mutant.DONE_OVERTAKES: [(steps, "resync_steps", _without(ResyncStep.AWAIT_APPLIED))],
+    Mutant.LOG_IGNORED: [(LogResync, "_receive_bitmap", _bitmap_dropped)],
+    Mutant.SOURCE_UNSYNCED: [(round_module, "sync_file_system", _nothing)],
+    Mutant.TARGET_UNSYNCED: [(LogResyncTarget, "_sync", _never_durable)],
+    Mutant.PATH_UNMARKED: [(LogResync, "_mark", _nothing)],
+    Mutant.STRAY_NAME_KEPT: [(LogResyncTarget, "_keep_only", _nothing)],
+    Mutant.STALE_COPY: [(logresync, "resync_steps", _without(ResyncStep.FREEZE))],
+    Mutant.SETTLED_IN_CACHE: [(logresync, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
+    Mutant.ACK_BEFORE_SWITCH: [(logresync, "resync_steps", _without(ResyncStep.ATTACH))],
+    Mutant.THAWED_EARLY: [(logresync, "resync_steps", _thawed_early)],
+    Mutant.DONE_OVERTAKES: [(RoundSender, "await_applied", _nothing)],
     Mutant.LATE_MESSAGES: [(MirrorCore, "_is_late", _messages_count)],
-    Mutant.SYNC_NOT_AWAITED: [(datapath, "must_wait", _sync_like_a_write)],
-    Mutant.REPAIR_UNMARKED: [(Host, "note_repair", _nothing)],
-    Mutant.CHANGE_UNNOTED: [(Host, "note_change", _nothing)],
+    ModelFault.REMOVAL_UNREPORTED: [(datapath, "reported_whole", _only_what_is_made)],
+    ModelFault.SYNC_NOT_AWAITED: [(datapath, "must_wait", _sync_like_a_write)],
+    ModelFault.REPAIR_UNMARKED: [(Host, "note_repair", _nothing)],
+    ModelFault.CHANGE_UNNOTED: [(Host, "note_change", _nothing)],
 }
 
 
-def mutated(mutant: Mutant | None) -> AbstractContextManager[None]:
+def mutated(mutant: Mutant | ModelFault | None) -> AbstractContextManager[None]:
     """Remove this safeguard as long as the context lasts."""
     return patched(_PATCHES[mutant] if mutant else ())

@@ -13,10 +13,13 @@ from collections import deque
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from farmd.mirror.activitylog.extents import Line
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.model.nodes import NodeId
 from tests.sim.mirror.disk import Cell
+
+
+class LinkBroken(Exception):
+    """The peer is lost in the middle of a job."""
 
 
 class Wire(IntEnum):
@@ -28,18 +31,18 @@ class Wire(IntEnum):
 
 @dataclass(slots=True)
 class Frame:
-    """One frame. `seq` counts the sender's frames."""
+    """One frame. `seq` counts the sender's frames. The frames of a resync from the log have that of its `announce`."""
 
     kind: str
     seq: int = 0
     cells: dict[Cell, int] = field(default_factory=dict)
     message: MirrorMessage | None = None
-    lines: list[Line] = field(default_factory=list)
+    data: bytes = b""
+    """A frame of a resync from the log, as the shipped code has encoded it."""
 
     @property
     def wire(self) -> Wire:
-        """`bitmap`, which says what a journal names, travels with the messages, before `TargetReady`."""
-        return Wire.CONTROL if self.kind in {"message", "bitmap"} else Wire.STREAM
+        return Wire.CONTROL if self.kind == "message" else Wire.STREAM
 
 
 @dataclass(slots=True, eq=False)

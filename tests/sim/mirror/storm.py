@@ -30,7 +30,7 @@ from tests.sim.mirror.disk import CELLS, Cell
 from tests.sim.mirror.jobs import make_room
 from tests.sim.mirror.ledger import Violation
 from tests.sim.mirror.network import Wire
-from tests.sim.mirror.world import MS, Host, SendBitmap, World
+from tests.sim.mirror.world import MS, Host, World
 
 ROUNDS = 3
 STORM_STEPS = 260
@@ -50,7 +50,6 @@ STRUCK = (
     SetGate,
     LogUnsynced,
     StartServing,
-    SendBitmap,
     StartReceiving,
     StartResync,
     ClearActivityLog,

@@ -21,7 +21,7 @@ from tests.sim.arrows import differences, gone
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.extentways import extents_gone
 from tests.sim.mirror.ledger import Violation
-from tests.sim.mirror.mutants import Mutant, mutated
+from tests.sim.mirror.mutants import ModelFault, Mutant, mutated
 from tests.sim.mirror.storm import History, play
 from tests.sim.mirror.world import Host
 
@@ -47,7 +47,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
         extents_gone() as extents,
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
-        outcomes += [play(seed) for seed in (9, 28, 160)]  # Rare ways: a primary steps down, others stop.
+        outcomes += [play(seed) for seed in (0, 34, 212)]  # Rare ways: a primary steps down, others stop.
         assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
     states.remove((BEGIN, MountState.REFUSING))  # The model begins so. Each mount begins where it leaves that.
@@ -82,40 +82,45 @@ def test_a_seed_always_gives_the_same_history() -> None:
 
 
 CATCHING_SEEDS = {
-    Mutant.ALONE_BEFORE_CAS: 55,
+    Mutant.ALONE_BEFORE_CAS: 7,
     Mutant.CLAIM_REPLACED: 2,
-    Mutant.CONSISTENT_BEFORE_FLUSH: 15,
-    Mutant.JOURNAL_CLEARED_EARLY: 75,
-    Mutant.ANY_BASE: 2,
-    Mutant.OVERWRITTEN_FIRST: 31,
-    Mutant.OLD_FLUSH: 31,
-    Mutant.CLAIM_TAKEN_UP: 154,
-    Mutant.READING_BELIEVED: 177,
-    Mutant.HANDOVER_FORGOTTEN: 79,
-    Mutant.MARK_AFTER_WRITE: 2,
-    Mutant.MASK_BELIEVED: 2,
-    Mutant.EVICTED_EARLY: 6,
-    Mutant.COOLED_PAIRED: 6,
-    Mutant.LOSS_FORGIVEN: 11,
-    Mutant.SENT_TOO_MUCH: 19,
-    Mutant.FAILURE_FORGOTTEN: 11,
-    Mutant.NO_INHERITANCE: 343,
-    Mutant.NO_ARBITER: 2,
-    Mutant.LOG_IGNORED: 21,
-    Mutant.STALE_COPY: 6,
-    Mutant.SETTLED_IN_CACHE: 63,
-    Mutant.SYNC_NOT_AWAITED: 6,
+    Mutant.CONSISTENT_BEFORE_FLUSH: 25,
+    Mutant.JOURNAL_CLEARED_EARLY: 9,
+    Mutant.ANY_BASE: 10,
+    Mutant.OVERWRITTEN_FIRST: 33,
+    Mutant.OLD_FLUSH: 99,
+    Mutant.CLAIM_TAKEN_UP: 44,
+    Mutant.READING_BELIEVED: 3,
+    Mutant.HANDOVER_FORGOTTEN: 69,
+    Mutant.MARK_AFTER_WRITE: 1,
+    Mutant.MASK_BELIEVED: 1,
+    Mutant.EVICTED_EARLY: 7,
+    Mutant.COOLED_PAIRED: 186,
+    Mutant.LOSS_FORGIVEN: 14,
+    Mutant.SENT_TOO_MUCH: 0,
+    Mutant.FAILURE_FORGOTTEN: 27,
+    Mutant.NO_INHERITANCE: 263,
+    Mutant.STALE_COPY: 0,
+    Mutant.SETTLED_IN_CACHE: 21,
     Mutant.ACK_BEFORE_SWITCH: 0,
-    Mutant.THAWED_EARLY: 6,
-    Mutant.DONE_OVERTAKES: 62,
-    Mutant.LATE_MESSAGES: 1697,
-    Mutant.REPAIR_UNMARKED: 259,
-    Mutant.CHANGE_UNNOTED: 1,
+    Mutant.THAWED_EARLY: 0,
+    Mutant.LOG_IGNORED: 9,
+    Mutant.DONE_OVERTAKES: 31,
+    Mutant.SOURCE_UNSYNCED: 21,
+    Mutant.TARGET_UNSYNCED: 395,
+    Mutant.PATH_UNMARKED: 137,
+    Mutant.STRAY_NAME_KEPT: 166,
+    Mutant.NO_ARBITER: 6,
+    Mutant.LATE_MESSAGES: 477,
+    ModelFault.REMOVAL_UNREPORTED: 7,
+    ModelFault.SYNC_NOT_AWAITED: 38,
+    ModelFault.REPAIR_UNMARKED: 59,
+    ModelFault.CHANGE_UNNOTED: 9,
 }
 
 
-@pytest.mark.parametrize("mutant", Mutant)
-def test_the_mutant_is_caught(mutant: Mutant) -> None:
+@pytest.mark.parametrize("mutant", [*Mutant, *ModelFault], ids=lambda mutant: mutant.name)
+def test_the_mutant_or_the_fault_of_the_model_is_caught(mutant: Mutant | ModelFault) -> None:
     seed = CATCHING_SEEDS[mutant]
     with mutated(mutant):
         assert caught(seed), f"seed {seed} no longer exposes it: run bench.mirror_model --mutants"

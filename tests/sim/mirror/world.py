@@ -8,6 +8,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
@@ -42,14 +43,7 @@ class LossHandled:
     """The core has handled the loss of the peer: suspended I/O may return, if the gate says so."""
 
 
-@dataclass(frozen=True, slots=True)
-class SendBitmap:
-    """A node that receives tells the primary what its own activity log names. It may crash just before."""
-
-    session: int
-
-
-Step = Command | FlushEnd | LossHandled | SendBitmap
+Step = Command | FlushEnd | LossHandled
 """What a node's agent does in one step."""
 
 
@@ -96,6 +90,11 @@ class Host:
     def note_change(self) -> None:
         """The peer is about to change this copy: it is not what it was any more."""
         self.before = None
+
+    def trusted_journal(self) -> Bitmap:
+        """What this node's journal names. Nothing is known to be equal if it cannot be trusted."""
+        bitmap = self.journal.read()
+        return Bitmap(everything=True) if bitmap is None or self.repairing else bitmap
 
     @property
     def phase(self) -> MirrorPhase:
@@ -276,11 +275,9 @@ class World:
             return True
         if not control.queue:
             return False
-        frame = control.queue.popleft()
-        if frame.message is not None:
-            host.tell(PeerSaid(session.number, frame.message))
-        else:
-            data_path.receive(frame)
+        said = control.queue.popleft().message
+        assert said is not None
+        host.tell(PeerSaid(session.number, said))
         return True
 
     # ---- arbiter ----
