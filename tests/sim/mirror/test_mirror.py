@@ -47,6 +47,7 @@ def test_aimed_faults_break_nothing_either_and_take_the_ways_of_the_tables() -> 
         extents_gone() as extents,
     ):
         outcomes = [play(seed, aimed=True) for seed in range(120)]
+        outcomes += [play(seed, aimed=True) for seed in (128, 151, 152)]  # More runs of verify.
         outcomes += [play(seed) for seed in (0, 34, 212)]  # Rare ways: a primary steps down, others stop.
         assert survives_a_lost_register(0)  # A secondary in sync learns a new generation.
 
