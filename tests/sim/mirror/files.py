@@ -46,14 +46,18 @@ _VERSION = struct.Struct("<Q")
 _NAME_SIZES = (_VERSION.size, SMALL_BYTES + 1, 0)
 """The sizes that a regular file at `d/name` can have. It begins with its version, and the rest is a hole."""
 _MEMORY = Path("/dev/shm")
-_PREFIX = f"farmd-sim-{(multiprocessing.parent_process() or multiprocessing.current_process()).pid}-"
+
+
+def _prefix() -> str:
+    """Names the first process. Not a constant: a pool's worker imports this module before it knows its parent."""
+    return f"farmd-sim-{(multiprocessing.parent_process() or multiprocessing.current_process()).pid}-"
 
 
 @atexit.register
 def _remove_scratch() -> None:
     """The first process also removes the directories of its workers, which a pool ends by a signal."""
     if multiprocessing.parent_process() is None:
-        for folder in _MEMORY.glob(f"{_PREFIX}*"):
+        for folder in _MEMORY.glob(f"{_prefix()}*"):
             shutil.rmtree(folder)
 
 
@@ -75,7 +79,7 @@ class NodeFiles:
     """The files of one node, and the one call of shipped code that works on them. All histories use it in turn."""
 
     def __init__(self) -> None:
-        self.root = os.open(tempfile.mkdtemp(prefix=_PREFIX, dir=_MEMORY), os.O_RDONLY | os.O_DIRECTORY)
+        self.root = os.open(tempfile.mkdtemp(prefix=_prefix(), dir=_MEMORY), os.O_RDONLY | os.O_DIRECTORY)
         os.mkdir(_PATHS[DIRECTORY], dir_fd=self.root)
         self._fds = {each: os.open(_PATHS[each], os.O_RDWR | os.O_CREAT, 0o600, dir_fd=self.root) for each in _SIZES}
         self._disk = Disk(0)
