@@ -21,6 +21,7 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
+from farmd.daemon.health import shared_groups
 from farmd.daemon.inforce import LocalConfigs
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_groups, refuse_dark_leave
 from farmd.daemon.requesting import carry_out
@@ -144,7 +145,7 @@ class DaemonBackend(ServerBackend):
             self.departure.take_back()
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
         view, text = (await self._engine.report()).view, f"{member} takes its share again"
-        shared = [group.index for group in self._config.groups if group.name not in self._config.single]
+        shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has the weight 0. For clients run `farmctl weight {member} 100`"
         return await self._order(text, kind="ready", member=target.id)
@@ -209,7 +210,7 @@ class DaemonBackend(ServerBackend):
         Only its module may weigh a group that one node serves alone: no other node could answer its clients.
         """
         named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
-        if shared := [one.index for one in named if one.name not in self._config.single]:
+        if shared := [one.index for one in named if one.index in shared_groups(self._config)]:
             return shared
         cause = f"all clients of {listed([one.name for one in named])} go to one node, whatever the weights"
         raise Refused("weight", cause, "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`")
@@ -241,7 +242,7 @@ class DaemonBackend(ServerBackend):
 
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id
-        problems = (*_full_disk(self._config.state_dir), *self._problems, *self.departure.problems())
+        problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
         return LocalFacts(self._filters(), problems, current, newest)
 
     def _filters(self) -> tuple[FilterData, ...]:
@@ -269,10 +270,14 @@ class DaemonBackend(ServerBackend):
         raise NotFound(f"group {name}", "the farm has no such group", f"It has {names}")
 
 
-def _full_disk(folder: Path) -> Iterator[ProblemData]:
-    """Warn of a full disk. The server goes on serving, so nobody would notice before the next start needs space."""
+def disk_problems(folder: Path) -> Iterator[ProblemData]:
+    """Warn of a disk that is read-only or full. The server goes on serving, so nobody would notice it otherwise."""
     with suppress(OSError):
         disk = os.statvfs(folder)
-        if (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
+        if disk.f_flag & os.ST_RDONLY:
+            text = f"{folder} is read-only: events and changes may get lost"
+            step = "See `findmnt` and `dmesg`: the kernel makes a file system read-only after errors of its disk"
+            yield ProblemData(severity="warning", text=text, next_step=step)
+        elif (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
             text = f"the disk of {folder} is full ({left >> 20} MB left): events and changes may get lost"
             yield ProblemData(severity="warning", text=text, next_step="Make room: `df` and `du` say where it went")

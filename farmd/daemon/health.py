@@ -36,7 +36,7 @@ def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
     `FARM_PATH` leaves out the rules of modules that run on one node at a time, because a standby node is healthy, too.
     """
     if path == FARM_PATH:
-        return tuple(rule for rule in config.rules if rule.group in _shared(config))
+        return tuple(rule for rule in config.rules if rule.group in shared_groups(config))
     if not path.startswith(RULE_PATH):
         return None
     wanted = path.removeprefix(RULE_PATH)
@@ -53,7 +53,7 @@ def judge(
     """
     if why := _node_trouble(config, report, now_ns):
         return Health(False, why)
-    groups = sorted({rule.group for rule in rules}) or _shared(config)
+    groups = sorted({rule.group for rule in rules}) or shared_groups(config)
     for group in groups:
         if why := _share_trouble(config, report, group):
             return Health(False, why)
@@ -62,8 +62,8 @@ def judge(
     return Health(True, f"{config.me.name} takes new clients")
 
 
-def _shared(config: FarmConfig) -> list[int]:
-    """The groups that all nodes serve."""
+def shared_groups(config: FarmConfig) -> list[int]:
+    """The groups whose clients the nodes share. Each other group is a module's, and has all clients on one node."""
     return [group.index for group in config.groups if group.name not in config.single]
 
 

@@ -9,13 +9,14 @@ from farmd.base.clock import utc_of_boot_ns
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.health import named
+from farmd.daemon.health import named, shared_groups
 from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
 START = "Start the service; `systemctl --failed` and `journalctl -u UNIT` say why it is not running"
+_START_FARMD = "Run `systemctl start farmd` on {}"
 _WHY = {Hindrance.NOT_WELL: "its module is not well there", Hindrance.UNATTENDED: "farmd does not run there"}
 
 
@@ -40,9 +41,9 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
     for rules in missing.values():
         yield _dead(config, report, rules)
     yield from _dark_pairs(config, report)
-    single = config.single
+    yield from _unattended(config, report)
     for member in config.nodes:
-        for group in (group for group in config.groups if group.name not in single):
+        for group in (config.groups[index] for index in shared_groups(config)):
             said = hindrance_of(report, member.id, group.index)
             serves = report.view is not None and report.view.weight(group.index, member.id) > 0
             if serves and report.view is not None and member.id in report.view.drained:
@@ -59,8 +60,16 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
                 what = f"a port of group {group.name} has no listener on {member.name}"
             step = f"See `farmctl status` on {member.name}"
             if said is Hindrance.UNATTENDED:
-                step = f"Run `systemctl start farmd` on {member.name}"
+                step = _START_FARMD.format(member.name)
             yield _problem(config, report, group.index, what, step)
+
+
+def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+    """Nodes without a farmd, in a farm that has no shared group whose problems would name them."""
+    for member in () if shared_groups(config) else config.nodes:
+        if member != config.me and hindrance_of(report, member.id, 0) is Hindrance.UNATTENDED:
+            text = f"farmd does not run on {member.name}, or hangs: nobody starts or watches modules there"
+            yield ProblemData(severity="error", text=text, next_step=_START_FARMD.format(member.name))
 
 
 def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:

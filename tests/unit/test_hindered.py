@@ -9,7 +9,7 @@ from pathlib import Path
 from farmd.base.clock import boot_ns, utc_of_boot_ns
 from farmd.cli.status import unhealthy
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
-from farmd.config.module import ModuleConfig, PairConfig
+from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.explain import _why
 from farmd.daemon.hindered import refusal
 from farmd.daemon.status import LocalFacts, farm_status
@@ -157,3 +157,11 @@ def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:
 
     assert dark(Hindrance.NONE) == ["nobody serves heavy, which runs on node2 and node3"]
     assert dark(Hindrance.NOT_WELL) == []  # Somebody stopped it on the one that is there.
+
+
+def test_a_node_without_farmd_is_named_in_a_farm_that_shares_no_clients() -> None:
+    modules = (ModuleConfig(name, Path(), mode=ModuleMode.LIGHT) for name in ("default", "heavy"))
+    config, told = replace(farms.config(), modules=tuple(modules)), report({N2: (Hindrance.UNATTENDED,) * 2}, {})
+    shown = farm_status(config, told, boot_ns(), LocalFacts(()))
+    (problem,) = (one for one in shown["problems"] if "farmd does not run" in one["text"])
+    assert problem["next_step"] == "Run `systemctl start farmd` on node2"

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -19,6 +20,7 @@ from farmd.cluster.engine.process import Engine
 from farmd.cluster.engine.transport import Transport
 from farmd.cluster.protocol.commands import NodeStatus
 from farmd.config.farmconfig import FarmConfig
+from farmd.host.routes import KernelWay
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import Roll
@@ -168,6 +170,37 @@ def test_it_stays_where_a_database_runs(tmp_path: Path, has_database: bool, monk
         assert await until(lambda: gives_away(engine))
         await asyncio.sleep(1)
         assert task.done() is not has_database
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize(
+    ("had", "is_urgent"),
+    [(farms.VIP4, True), (farms.VIP6, False), (ip_address("192.0.2.1"), False)],
+    ids=["a VIP has vanished", "a VIP is newer than the last daemon", "a VIP is retired"],
+)
+def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, had: object, is_urgent: bool
+) -> None:
+    for name, seconds in (("HANG_S", 1000.0), ("GRACE_S", 1000.0), ("_LOOK_S", 0.05)):
+        monkeypatch.setattr(unattended, name, seconds)
+    there = {farms.VIP4, farms.VIP6, had}
+    monkeypatch.setattr(unattended, "way", lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
+    filter_ = Filter()
+
+    async def scene() -> None:
+        config = alone(tmp_path)
+        engine = engine_of(config, filter_, Transport(config))
+        task = asyncio.create_task(engine.run())
+        assert await until(filter_.accepts_everything)
+        engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
+        await asyncio.sleep(0.3)
+        assert not gives_away(engine)
+        there.intersection_update({farms.VIP6})
+        await asyncio.sleep(0.3)
+        assert gives_away(engine) is is_urgent
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 

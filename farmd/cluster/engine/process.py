@@ -336,8 +336,8 @@ class Engine:
             case "announce":
                 self._announcer.contradict() if "claimed" in arguments else self._announcer.announce()
             case "service":
-                self._announcer.configure(Whereabouts.of(arguments))
-                self._service.names = tuple(arguments["interfaces"])
+                self._announcer.configure(places := Whereabouts.of(arguments))
+                self._service.names, self._unattended.vips = places.interfaces, places.vips
                 if self._directed is not None:
                     self._directed.configure(arguments["interfaces"])
             case _:

@@ -8,12 +8,14 @@ if it has a database's clients: only a daemon can hand the data over. If a daemo
 before.
 
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
+
+Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from farmd.base.clock import boot_ns
 from farmd.base.line import LineServer
@@ -21,8 +23,10 @@ from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.protocol.commands import Event, EventType, NodeStatus
 from farmd.cluster.protocol.core import Node
+from farmd.host.routes import KernelWay, way
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
+from farmd.model.rules import Address
 from farmd.model.view import ConfigId, View
 
 DEPUTY_S = 3.0
@@ -34,6 +38,7 @@ GRACE_S = 30.0
 """Long enough for a daemon to be restarted or upgraded on a server that is overloaded."""
 FAREWELL_S = 60.0
 """As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
+_LOOK_S = 1.0
 _SILENT = SILENT | {MemberState.UNHEARD}
 
 
@@ -59,22 +64,35 @@ class Unattended:
         self._hinder = hinder
         self._leave = leave
         self._tell = tell
+        self.vips: Collection[Address] = ()
+        """The VIPs that the last daemon has put on this host. A VIP that is newer is no reason to move clients."""
         self._given_away = False
         """Whether all groups are given away; never while a daemon is there."""
         self._deputy = Deputy(watch_nat)
         self._silence: asyncio.TimerHandle | None = None
+        self._look: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
 
     def watch(self) -> None:
         """From now on a daemon has `GRACE_S` to ask something; one that is connected, `HANG_S`."""
-        if self._silence is not None:
-            self._silence.cancel()
+        for timer in (self._silence, self._look):
+            if timer is not None:
+                timer.cancel()
         self._deputy.end()
         self._silence = asyncio.get_running_loop().call_later(DEPUTY_S, self._deputize)
 
     def _deputize(self) -> None:
         self._deputy.begin()
         self._silence = asyncio.get_running_loop().call_later(HANG_S - DEPUTY_S, self._doubt)
+        self._miss_vips()
+
+    def _miss_vips(self) -> None:
+        config = self._configs.get(self._node.view.config_id)
+        served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
+        if gone := [vip for vip in self.vips if vip in served and way(vip) is not KernelWay.LOCAL]:
+            self._begin(f", and VIP {gone[0]} has vanished from this host")
+        else:
+            self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._miss_vips)
 
     def _doubt(self) -> None:
         if self._server.is_called:
@@ -82,9 +100,9 @@ class Unattended:
         else:
             self._silence = asyncio.get_running_loop().call_later(GRACE_S - HANG_S, self._begin)
 
-    def _begin(self) -> None:
+    def _begin(self, besides: str = "") -> None:
         if not self._given_away:
-            text = "farmd does not run here, or hangs: this node takes no new clients that others can serve"
+            text = f"farmd does not run here, or hangs{besides}: this node takes no new clients that others can serve"
             self._tell(Event(EventType.ENGINE_ORPHANED, text, {}))
             self._given_away = True
             self._say(True)
