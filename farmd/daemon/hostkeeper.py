@@ -88,7 +88,7 @@ class HostKeeper(Part):
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
         self._bridges: Sequence[tuple[str, str]] = ()
-        self._answers = AnswerWatch()
+        self._answers = AnswerWatch(config.run_dir)
         self._is_needed = False
         """Nobody else could take its clients. It stays while the fault lasts, or nodes would come and go by turns."""
         self._engine_knows = False

@@ -43,7 +43,7 @@ from farmd.daemon.serverload import ServerLoad
 from farmd.daemon.supportdesk import SupportDesk
 from farmd.daemon.upgrade import PackageUpgrade
 from farmd.filter.control import Filter, purge
-from farmd.host import detour, interfaces, reach, setup, sidedoors
+from farmd.host import answering, detour, interfaces, reach, setup, sidedoors
 from farmd.host.detour import WayOut
 from farmd.host.launch import PlainProcesses, SystemdUnits
 from farmd.model.interfaces import InterfaceFacts
@@ -359,5 +359,6 @@ def _purge(config: FarmConfig) -> None:
     # VIPs first: without the filter this host would answer for them.
     detour.follow((), WayOut((), (), None))
     setup.remove(config, facts)
+    answering.forget(config)
     purge(config.pin_dir)
     sidedoors.open_again()

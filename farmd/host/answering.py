@@ -1,18 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Looks whether the kernel can answer clients from the VIPs: routes, IPv6, ARP.
 
-These belong to the administrator, and a host may lack one of them on purpose. So a missing route back, or ARP that is
-off, is a fault only if farmd has seen it otherwise since its start.
+These belong to the administrator, and a host may lack one of them on purpose. So a missing route back is a fault only
+if a farmd has seen that route since the server's start. ARP that is off is a fault only if this farmd has seen it on.
 """
 
 from __future__ import annotations
 
+import json
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from pathlib import Path
 
 from farmd.base import sysctl
+from farmd.base.durable import replace_file
 from farmd.base.phrases import listed
 from farmd.config.farmconfig import FarmConfig
 from farmd.host import setup
@@ -28,7 +32,8 @@ _BELIEVE_S = 5.0
 """A network manager that sets an interface up anew has put its routes back by then."""
 _FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
 """Addresses for documentation: only a default route leads there."""
-_OR_RESTART = "; if it shall be so, restart farmd"
+_FILE = "routes.json"
+"""In `run_dir`, for the next farmd: the VIPs that have had routes back, and the faults that have lasted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +53,8 @@ class AnswerFault:
 class AnswerWatch:
     """Mends what it can, and keeps the rest in `faults`."""
 
-    def __init__(self) -> None:
+    def __init__(self, run_dir: Path) -> None:
+        """Goes on with what the last farmd has noted in `run_dir`."""
         self.faults: tuple[AnswerFault, ...] = ()
         """Those that have lasted."""
         self._since_s: dict[AnswerFault, float] = {}
@@ -56,6 +62,13 @@ class AnswerWatch:
         self._had_arp: set[str] = set()
         self._had_neighbours: set[Address] = set()
         self._had_router: set[Address] = set()
+        self._path, self._noted = run_dir / _FILE, ""
+        self._inherited: set[str] = set()
+        """The last farmd's faults. They count at once, or this node would take clients at each restart."""
+        with suppress(OSError, ValueError, TypeError):
+            near, far, faults = json.loads(self._path.read_text())
+            self._had_neighbours, self._had_router = set(map(ip_address, near)), set(map(ip_address, far))
+            self._inherited = set(faults)
 
     def look(self, config: FarmConfig, now_s: float) -> list[str]:
         """Look at this network namespace; returns what was mended. Raises KernelError."""
@@ -66,9 +79,12 @@ class AnswerWatch:
         except OSError as error:
             raise refused("routes", error.errno or 0) from error
         # Routes may go with a link. Their time to come back begins when it is up again.
-        found = [one for one in found if is_up or one in self.faults]
+        self._since_s |= {one: now_s - 2 * _BELIEVE_S for one in found if one.text in self._inherited}
+        found = [one for one in found if is_up or one in self.faults or one.text in self._inherited]
+        self._inherited = set()
         self._since_s = {one: self._since_s.get(one, now_s) for one in found}
         self.faults = tuple(one for one, since_s in self._since_s.items() if now_s - since_s >= _BELIEVE_S)
+        self._note()
         self._tried &= set(found)
         changes = []
         for fault, since_s in self._since_s.items():
@@ -80,6 +96,13 @@ class AnswerWatch:
             if fault.unrouted is not None:
                 changes += setup.renew(config, fault.unrouted)
         return changes
+
+    def _note(self) -> None:
+        near, far = sorted(map(str, self._had_neighbours)), sorted(map(str, self._had_router))
+        if (text := json.dumps([near, far, [one.text for one in self.faults]])) != self._noted:
+            with suppress(OSError):  # The next look tries again.
+                replace_file(self._path, text.encode())
+                self._noted = text
 
     def _of_links(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
         if not config.filters:
@@ -111,15 +134,25 @@ class AnswerWatch:
                 self._had_router.add(vip)
             if near is KernelWay.NONE and vip in self._had_neighbours:
                 text = f"this node has lost its route to the network of VIP {vip}, so it cannot answer clients there"
-                step = f"Give the interface its IPv{vip.version} address and routes again{_OR_RESTART}"
+                step = f"Give the interface its IPv{vip.version} address and routes again{_or_forget(config)}"
                 yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
             elif far is KernelWay.NONE and vip in self._had_router:
                 yield _without_default_route(config, vip.version)
+
+
+def forget(config: FarmConfig) -> None:
+    """This server has left its farm: the next farm may need other routes."""
+    with suppress(OSError):
+        (config.run_dir / _FILE).unlink()
+
+
+def _or_forget(config: FarmConfig) -> str:
+    return f"; if it shall be so, remove {config.run_dir / _FILE} and restart farmd"
 
 
 def _without_default_route(config: FarmConfig, version: int) -> AnswerFault:
     """All clients may be neighbours if farm.toml names no gateway. Narrower routes may lead to all the others."""
     text = f"this node has lost its IPv{version} default route, so clients behind a router may get no answer from it"
     has_gateway = config.gateway is not None and config.gateway.version == version
-    step = f"Add it again: `ip route add default via {config.gateway if has_gateway else 'ROUTER'}`{_OR_RESTART}"
+    step = f"Add it again: `ip route add default via {config.gateway if has_gateway else 'ROUTER'}`{_or_forget(config)}"
     return AnswerFault(text, step, is_sure=has_gateway and not knows_a_router(version))

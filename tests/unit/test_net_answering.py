@@ -41,12 +41,19 @@ class KeptHost:
         )
 
     def start(self) -> None:
+        self._make_keeper()
+        assert self.after(2) == (True, "")
+        self.tell.reset_mock()
+
+    def restart(self) -> None:
+        self.keeper._stop_listening()
+        self._make_keeper()
+
+    def _make_keeper(self) -> None:
         facts = self.host.run(interfaces.facts, self.config.interfaces)
         self.keeper = HostKeeper(self.config, bytes(16), None, facts, self.engine, list, self.tell)
         self.keeper._reach = None
         self.keeper._unserved = AsyncMock(silent=(), untold=())
-        assert self.after(2) == (True, "")
-        self.tell.reset_mock()
 
     def after(self, seconds: int) -> tuple[bool, str]:
         """Whether the engine was told that the host serves, and the problems in `status`."""
@@ -226,3 +233,26 @@ def test_a_vip_is_put_on_lo_anew_only_once_if_that_does_not_help(kept: KeptHost)
     serves, problems = kept.after(7)
     assert (serves, "no local route for VIP 10.1.0.100" in problems) == (True, True)
     assert [call.args[0] for call in kept.tell.mock_calls] == ["host.mended", "host.trouble"]
+
+
+def test_a_restart_of_farmd_does_not_forget_a_lost_route_unless_a_person_follows_the_advice(kept: KeptHost) -> None:
+    kept.host.ip(DEFAULT)
+    kept.start()
+    kept.host.ip("route del default")
+    assert not kept.after(7)[0]
+    for _ in range(2):
+        kept.restart()
+        serves, problems = kept.after(1)
+        assert (serves, "lost its IPv4 default route" in problems) == (False, True), "not for a moment"
+    (fault,) = kept.keeper._answers.faults
+    Path(fault.remedy.partition(" remove ")[2].removesuffix(" and restart farmd")).unlink()
+    kept.restart()
+    assert kept.after(7) == (True, "")
+
+
+def test_a_route_that_is_lost_while_no_farmd_runs_is_missed(kept: KeptHost) -> None:
+    kept.host.ip(DEFAULT)
+    kept.start()
+    kept.host.ip("route del default")
+    kept.restart()
+    assert not kept.after(7)[0]
