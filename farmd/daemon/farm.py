@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
@@ -14,8 +15,10 @@ from farmd.cluster.engine.configstore import KeyedConfig
 from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.engine.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.commands import EventType
+from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.backend import DaemonBackend
+from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
 from farmd.daemon.drill import DrillDesk
@@ -25,6 +28,7 @@ from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import LocalConfigs, check_node_table, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
+from farmd.daemon.misfits import lacking_flood
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
@@ -93,6 +97,7 @@ class LocalFarm:
             daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
             daemon.add(self._census)
             daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
+        daemon.add(CloneWatch(configs, daemon.tell))
         daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
             daemon.add(GatewayWatch(config.gateway, facts[0], config, self._engine, lockout))
@@ -173,6 +178,12 @@ class LocalFarm:
             report = await self._engine.report()
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
+
+    async def switch_faults(self, path: Path) -> list[KernelError]:
+        """Test the switch for the farm.toml at `path`, as `farmctl apply` does. A file with a mistake has none."""
+        with suppress(FarmError):
+            return await asyncio.to_thread(lambda: list(lacking_flood(farmfile.load(path), self._config)))
+        return []
 
     def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:
         """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.

@@ -40,20 +40,23 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
 
 
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
-    """An error if `config` needs the switch to flood an address that `now` does not use, and the switch does not.
+    """An error if `config` has a virtual MAC that `now` does not use, and the switch does not bring its frames here.
 
     This is the test of `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
     """
     is_new = (config.delivery, config.virtual_mac) != (now.delivery, now.virtual_mac)
-    if not (is_new and config.filters and config.delivery is Delivery.FLOOD):
+    if not (is_new and config.filters and config.shared_mac is not None):
         return
-    known = [config.gateway, *(node.addresses[0] for node in config.nodes if node != config.me)]
+    floods = config.delivery is Delivery.FLOOD
+    # Many routers ignore ARP that names a group address, so only a node is asked for that.
+    known = [config.gateway if floods else None, *(node.addresses[0] for node in config.nodes if node != config.me)]
     neighbour = next((one for one in known if one is not None and one.version == 4), None)
     link = interfaces.facts(interfaces.for_clients(config))[0]
     if not frames.floods_to(link, neighbour, config.virtual_mac):
         cause = f"frames for the virtual MAC do not reach {config.me.name}, so its clients would get no answer"
-        step = 'Let the switch flood unknown unicast to every node\'s port, or use delivery = "directed"'
-        yield KernelError('delivery "flood"', cause, step)
+        what = "unknown unicast" if floods else f"frames for {config.virtual_mac.hex(':')}"
+        step = f'Let the switch flood {what} to the ports of all nodes, or use delivery = "directed"'
+        yield KernelError(f'delivery "{config.delivery}"', cause, step)
 
 
 def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:

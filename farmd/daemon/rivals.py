@@ -17,6 +17,7 @@ from farmd.cluster.engine.announcer import Whereabouts, announcements, open_wire
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.part import TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
+from farmd.filter.routes import peer_macs
 from farmd.host import claims, sidedoors
 from farmd.host.addresses import interface_of
 from farmd.model.interfaces import InterfaceFacts
@@ -111,7 +112,8 @@ class Rivals:
                         await asyncio.to_thread(sidedoors.close, config)
                     ask_at_s = monotonic() + _RIVALS_S
                     answers = await asyncio.to_thread(claims.rivals, config, self._links)
-                    found |= {(vip, mac) for vip, macs in answers.items() for mac in macs}
+                    peers = peer_macs(config)
+                    found |= {(vip, mac) for vip, macs in answers.items() for mac in macs - peers}
                 # Name no rivals if a view has just put another configuration in force: its delivery may differ.
                 if found and self._engine.goes_by_our_config(await self._engine.report()):
                     self._name_rivals(found)

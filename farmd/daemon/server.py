@@ -94,6 +94,9 @@ class Daemon:
         """`reload` for files that were edited on this server: it checks more."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
+        for fault in () if self.farm is None else await self.farm.switch_faults(self._config_path):
+            self.tell("config.rejected", str(fault))
+            raise fault
         self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
 
     async def view(self) -> View | None:

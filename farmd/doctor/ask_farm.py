@@ -15,6 +15,7 @@ from farmd.client import Client
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
+from farmd.filter.routes import peer_macs
 from farmd.host import claims, gateway, interfaces, linkstate, portholder
 from farmd.host.addresses import places
 from farmd.model.answers import MirrorData
@@ -29,8 +30,8 @@ _LARGEST_KEY = 65536
 def vips(config: FarmConfig, links: Sequence[InterfaceFacts]) -> list[VipFacts]:
     """Every VIP with its places and who else claims it on `links`. Raises KernelError."""
     holders = places()
-    claimed = claims.rivals(config, links)
-    return [VipFacts(vip, holders.get(vip, ()), tuple(sorted(claimed[vip]))) for vip in config.vips]
+    claimed, peers = claims.rivals(config, links), peer_macs(config)
+    return [VipFacts(vip, holders.get(vip, ()), tuple(sorted(claimed[vip] - peers))) for vip in config.vips]
 
 
 def gateway_answers(config: FarmConfig, address: Address, link: InterfaceFacts) -> bool:

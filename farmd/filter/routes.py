@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+from contextlib import closing, suppress
 from pathlib import Path
 
+from farmd.base.errors import KernelError
+from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import Map, open_pin
 from farmd.model.buckets import BUCKETS
@@ -41,7 +44,23 @@ class KernelRoutes:
         finally:
             word.release()
 
+    def macs_of(self, node: NodeId) -> set[bytes]:
+        """Where `node` is known to be, on any of our interfaces."""
+        starts = (8 * (place * MAX_NODES + node) for place in range(_INTERFACES))
+        return {bytes(self._macs[at : at + 6]) for at in starts} - {bytes(6)}
+
     def close(self) -> None:
         """Let go of the filter, which goes on as it is."""
         self._routes.close()
         self._macs.close()
+
+
+def peer_macs(config: FarmConfig) -> set[bytes]:
+    """The MAC addresses at which the other nodes of a directed farm answer for VIPs, as they have told this node.
+
+    A node's own IP address may be at another one: that of a bridge above its service interface.
+    """
+    if config.delivery is Delivery.DIRECTED:
+        with suppress(KernelError), closing(KernelRoutes(config.pin_dir)) as routes:  # Without a filter none is known.
+            return {mac for node in config.nodes if node != config.me for mac in routes.macs_of(node.id)}
+    return set()

@@ -126,16 +126,23 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
     assert "8005" in file_of(farm, "node2").read_text()
 
 
-def test_a_serving_farm_changes_to_flood_only_if_the_switch_floods(make_farm: MakeFarm) -> None:
+@pytest.mark.parametrize(("delivery", "flag"), [("flood", "flood"), ("multicast", "mcast_flood")])
+def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
+    make_farm: MakeFarm, delivery: str, flag: str
+) -> None:
     farm = make_farm(nodes=2, delivery=Delivery.DIRECTED, console=True)
-    rewrite(farm, ["node1"], replaced('"directed"', '"flood"'))
+    rewrite(farm, ["node1"], replaced('"directed"', f'"{delivery}"'))
     assert "apply --confirm" in ctl(farm, "node1", "diff").stdout
 
-    def flood_to(host: str) -> None:
+    def flood_to(host: str, how: str = "on") -> None:
         plan = farm.lab.plan
-        setting = ["bridge", "link", "set", "dev", plan.host(host).links[0].port, "flood", "on"]
+        setting = ["bridge", "link", "set", "dev", plan.host(host).links[0].port, flag, how]
         netns.tool(netns.enter(plan.switch, setting), subject=plan.switch)
 
+    for node in ("node1", "node2"):
+        flood_to(node, "off")
+    reloaded = ctl(farm, "node1", "reload")
+    assert (reloaded.returncode != 0, "do not reach node1" in reloaded.stderr) == (True, True)
     for node in ("node1", "node2"):
         refused = ctl(farm, "node1", "apply")
         assert refused.returncode != 0

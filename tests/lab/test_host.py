@@ -14,6 +14,8 @@ from functools import partial
 
 import pytest
 
+from farmd.cluster.engine.unattended import HANG_S
+from farmd.config.farmconfig import Delivery
 from farmd.lab import netns, render
 from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
@@ -64,6 +66,19 @@ def test_vips_that_vanish_come_back(calm_farm: Farm) -> None:
         calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm), seconds=10)
         assert calm_farm.first_event("node2", "host.mended", after=last)
         assert connections.tally().since(before).whole
+
+
+def test_a_node_whose_vip_vanishes_while_its_farmd_hangs_hands_over_soon(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    farm.lab.freeze("node2", [ProcessRole.DAEMON])
+    time.sleep(4)
+    assert farm.buckets("node1")["node2"] > 0
+    on(farm, "node2", "ip", "addr", "del", f"{VIP}/32", "dev", "lo")
+    farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=HANG_S / 3)
+    assert "farmd does not run there" in str(farm.status("node1")["problems"])
+    assert {curl(farm, "client1", url_of(VIP, PORT_BY_CONNECTION))[1] for _ in range(20)} == {"node1", "node3"}
+    farm.lab.thaw("node2", [ProcessRole.DAEMON])
+    farm.wait("everybody is served", lambda: farm.buckets("node1")["node2"] > 0 and everybody_is_served(farm))
 
 
 def test_a_filter_that_vanishes_comes_back(calm_farm: Farm) -> None:
@@ -175,6 +190,49 @@ def test_an_interface_that_was_put_into_a_bridge_is_named_and_the_advice_helps(m
     edit(file_of(farm, "node2"), '["eth0"]', '["br1"]')
     reload(farm, ["node2"])
     farm.wait("all is well", lambda: not problems() and everybody_is_served(farm), seconds=PATIENCE_S)
+
+
+def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm: MakeFarm) -> None:
+    """Its filter answers for the VIPs at the port's MAC address, and its kernel for its own address at the bridge's."""
+    farm = make_farm(delivery=Delivery.DIRECTED)
+    node = farm.lab.plan.host("node2")
+    commands = ["link add br1 address 02:00:00:00:aa:01 up type bridge", "address flush dev eth0"]
+    commands += ["link set eth0 master br1", f"address add {node.addresses[0]} dev br1"]
+    netns.ip_batch(node.namespace, "\n".join(commands) + "\n")
+    on(farm, "client2", "ip", "address", "add", f"{VIP}/32", "dev", "eth0")  # Shows when the nodes have asked.
+    for name in ("node1", "node3"):
+        farm.wait("it has asked who has the VIP", partial(has_told, farm, name, "vip.claimed"), seconds=60)
+        named = {event["text"][-17:] for event in farm.events(name) if event["type"] == "vip.claimed"}
+        assert named == {farm.lab.plan.host("client2").links[0].mac_text}
+
+
+CLONE = """
+import socket, sys, time
+from pathlib import Path
+from farmd.cluster.engine.configstore import KeyedConfig
+from farmd.cluster.engine.wire import Channel
+from farmd.cluster.protocol.messages import Macs
+from farmd.config.keyring import KeyRing
+known = KeyedConfig.load(Path(sys.argv[1]))
+config, ring = known.config, known.ring if sys.argv[2] == "with the key" else KeyRing.new()
+channel, wire = Channel(ring, config.farm, config.me.id, 7, frozenset()), socket.socket(type=socket.SOCK_DGRAM)
+for _ in range(60):
+    wire.sendto(channel.seal(Macs(()))[0], (str(config.members[0].addresses[0]), config.port))
+    time.sleep(0.1)
+"""
+
+
+def test_a_clone_at_another_address_is_named_and_a_stranger_without_the_key_is_not(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    view = farm.status("node1")["view"]
+    on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "without the key")
+    assert not farm.status("node1")["problems"]
+    on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "with the key")
+    (problem,) = farm.status("node1")["problems"]
+    assert problem["text"].startswith(f"{farm.lab.plan.host('client2').addresses[0].ip} sends as node2, ")
+    assert [one["text"] for one in farm.events("node1") if one["type"] == "member.cloned"] == [problem["text"]]
+    assert farm.status("node1")["view"] == view
+    farm.wait("it is gone", lambda: not farm.status("node1")["problems"])
 
 
 def test_a_dead_service_is_the_first_problem(make_farm: MakeFarm) -> None:

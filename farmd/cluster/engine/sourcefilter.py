@@ -12,23 +12,46 @@ import struct
 from collections.abc import Iterable
 from ipaddress import ip_address
 
-from farmd.host.packetfilter import JUMP_IF_EQUAL, LOAD_WORD, RETURN, WHOLE, Field, Instruction, accept_if, attach
+from farmd.host.packetfilter import (
+    JUMP_IF_EQUAL,
+    LOAD_HALF,
+    LOAD_WORD,
+    RETURN,
+    WHOLE,
+    Field,
+    Instruction,
+    accept_if,
+    attach,
+)
 
 _NETWORK_HEADER = 0x100000000 - 0x100000
 """SKF_NET_OFF: offsets from here count from the beginning of the IP header."""
 _SOURCE_AT = {4: 12, 6: 8}
+_PORT_AT = {socket.AF_INET: 20 + 2, socket.AF_INET6: 2}
+"""Where a raw socket has the destination port: only IPv4 brings its header. Engines send no IP options."""
 _NUMBER_AT = 8 + 24
 """Where the lower half of the sequence number is: behind the UDP header, in `farmd.cluster.engine.wire.HEADER`."""
 
 
 def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
     """Let only datagrams from these addresses into `own`, from now on."""
+    attach(own, _from(own, sources))
+
+
+def accept_strangers(raw: socket.socket, sources: Iterable[str], port: int) -> None:
+    """Let only datagrams for `port` that come from none of these addresses into a raw socket for UDP."""
+    program = [(RETURN, 0, 0, 0) if one[0] == RETURN else one for one in _from(raw, sources)]
+    attach(raw, [*program, *accept_if([(LOAD_HALF, _PORT_AT[raw.family], port)])])
+
+
+def _from(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
+    """Instructions that accept a packet from one of these addresses."""
     version = 6 if own.family == socket.AF_INET6 else 4
     program: list[Instruction] = []
     for address in map(ip_address, sources):
         if address.version == version:
             program += accept_if(_words(_NETWORK_HEADER + _SOURCE_AT[version], address.packed))
-    attach(own, program)
+    return program
 
 
 def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
