@@ -105,7 +105,7 @@ class ConfigurationKeeper:
         nothing: a server whose address has changed renews its certificate.
         """
         self.unfit: tuple[RevisionRank, str] | None = None
-        """A revision that this server could not take, and why."""
+        """A revision that this server could not take, and why; "" if it removes this server: nobody can mend that."""
         self.behind: dict[Member, str] = {}
         """Other servers that said that they cannot take a revision, and why."""
         self.reloaded: Mapping[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.
@@ -300,10 +300,12 @@ class ConfigurationKeeper:
             await self.take(new)
         except FarmError as error:
             me = (await asyncio.to_thread(self.here))[0].me.name
-            if not farmtext.has_member(new.files.farm_toml, me):
+            is_member = farmtext.has_member(new.files.farm_toml, me)
+            if not is_member:
                 self.exclusion = f"revision {new.number} of the configuration has no member {me}"
-            if self.unfit != (new.rank, error.cause):  # Log it once, though it is fetched again and again.
-                self.unfit = (new.rank, error.cause)
+            unfit = new.rank, error.cause if is_member else ""
+            if self.unfit != unfit:  # Log it once, though it is fetched again and again.
+                self.unfit = unfit
                 text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
                 self._tell("configuration.rejected", text)
 

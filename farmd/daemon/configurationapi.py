@@ -149,12 +149,13 @@ class ConfigurationApi(Part):
     def _why_behind(self, newest: Revision) -> str:
         """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
         is_placed = not newest.number or self._keeper.archive.is_installed(newest)
-        return self._why_unfit() or ("" if is_placed else "its files are not in their place yet: the disk may be full")
+        late = "its files are not in their place yet: the disk may be full or read-only"
+        return self._why_unfit() or ("" if is_placed else late)
 
     def _why_unfit(self) -> str:
         """Why this server could not take a newer revision than it has; "" if there is none."""
         unfit = self._keeper.unfit
-        if unfit is None or self._keeper.exclusion:  # No revision waits for a server that it removes.
+        if unfit is None or self._keeper.exclusion:
             return ""
         known = self._keeper.archive.newest()
         return unfit[1] if known is None or unfit[0] > known.revision.rank else ""

@@ -346,6 +346,10 @@ def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
     assert cluster.keepers["node2"].exclusion == "revision 1 of the configuration has no member node2"
     assert cluster.keepers["node1"].exclusion == ""
 
+    removed = cluster.keepers["node2"]
+    removed.exclusion = ""  # As each answer of another server leaves it for a moment.
+    assert api_of(removed)._why_unfit() == "", "the others would pass that on, also after it has joined again"
+
 
 def test_the_history_says_what_was_changed(cluster: Cluster) -> None:
     old = cluster.files("node0")
