@@ -39,6 +39,7 @@ _ROUTINE = (
     "module.adopted",
     "module.clients_woken",
     "module.share",
+    "module.standby",
     "module.state",
     "module.stray",
     "module.takes_over",

@@ -87,6 +87,7 @@ class LightModule:
             self._tell("module.takes_over", f"takes over: {cause}", cause)
         self._before = seen.owners or self._before
         self._keeper.allow(allowed, at_once=False)
+        self._keeper.note_standby()
         self._leave_will(self._keeper.last_will())
         machine = self._keeper.machine
         able = machine.wanted and not machine.waits_for

@@ -28,10 +28,10 @@ from farmd.daemon.server import Daemon
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, ProblemData, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
-from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook
+from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import LEFT, news, tell
+from farmd.stories.sentence import LEFT, after_start, news, tell
 from farmd.stories.timeline import silence, timeline
 
 _LOOK_S = 0.5
@@ -241,9 +241,13 @@ class StoryDesk(Part):
 
     def _kept(self) -> list[StoryData]:
         found: list[StoryData] = []
+        started_ms = up_since_ms()
         for path in self._files():
             with suppress(OSError, ValueError):
-                found.append(json.loads(path.read_text()))
+                story: StoryData = json.loads(path.read_text())
+                if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
+                    story["text"], story["is_over"] = after_start(story["text"], self._config.me.name), True
+                found.append(story)
         return found
 
     # -- answering --------------------------------------------------------------------------------------------------
@@ -292,7 +296,7 @@ class StoryDesk(Part):
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
         since, until = (utc_text(datetime.fromtimestamp(at_ms / 1000, UTC)) for at_ms in (since_ms, until_ms))
-        return self._daemon.events.during(since, until)
+        return [one for one in self._daemon.events.during(since, until) if one["type"] != STANDBY]
 
 
 def _now_ms() -> int:

@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Protocol
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, Refused
@@ -41,23 +40,12 @@ from farmd.modules.machine import (
     RunScripts,
 )
 from farmd.modules.memory import ModuleMemory
-from farmd.modules.outside import DaemonCalls
+from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
 
 _REST_S = 0.15
 """Before an order stops an application that is well. The kernel resets the connections that still wait for it to accept
 them; by then other nodes have its new clients, and it has accepted the last of its own."""
-
-
-class OtherNodes(Protocol):
-    """What decides on which node a module runs that runs on one at a time."""
-
-    @property
-    def obstacle(self) -> Obstacle:
-        """What keeps it from running here."""
-
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state on this node, as people know it; `state` is that of its application."""
 
 
 class ModuleKeeper:
@@ -109,6 +97,7 @@ class ModuleKeeper:
         self._orders: list[tuple[str, str]] = []
         """What people have ordered before `has_begun`."""
         self._ordered = asyncio.Event()
+        self._told_state = ""
 
     # -- life -------------------------------------------------------------------------------------------------------
 
@@ -243,6 +232,14 @@ class ModuleKeeper:
         """Whether another node could run the application now, or, in mode farm, serves its clients."""
         if self.has_begun and can is not self.machine.others_can:
             self._execute(self.machine.note_others(can=can))
+        self.note_standby()
+
+    def note_standby(self) -> None:
+        """Tell people if this node has become a standby. No script runs for that, so no other event says it."""
+        if self.has_begun and self.state != self._told_state:
+            self._told_state = self.state
+            if self.standing[0] is ModuleState.SECOND:
+                self._outside.tell("module.standby", f"is {self.state}")
 
     def last_will(self) -> str:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
@@ -329,6 +326,7 @@ class ModuleKeeper:
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic())
         if self.machine.busy is None and not failure:
+            self._told_state = self.state
             self._outside.tell("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
 

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from farmd.modules.machine import ModuleState, Obstacle, Readiness
+
 
 class TellAbout(Protocol):
     """Records an event about a module: its name, a type and a text."""
@@ -28,6 +30,17 @@ class GiveClients(Protocol):
 
     def __call__(self, serves: bool, reason: str, *, is_ordered: bool) -> None:
         """`is_ordered`: a person wants it so. Never raises."""
+
+
+class OtherNodes(Protocol):
+    """What decides on which node a module runs that runs on one at a time."""
+
+    @property
+    def obstacle(self) -> Obstacle:
+        """What keeps it from running here."""
+
+    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+        """The module's state on this node, as people know it; `state` is that of its application."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,8 @@ _TOGETHER_MS = 3_000
 
 TAKEOVER = "module.takes_over"
 """A module that runs on one node at a time starts on another one."""
+STANDBY = "module.standby"
+"""It belongs to no story: stories take each node that has events of a module for a node that ran it."""
 TROUBLES = (
     TAKEOVER,
     "module.hands_over",
@@ -100,6 +102,8 @@ class StoryBook:
 
     def hear(self, number: int, moment: Moment) -> None:
         """One more event of this node; `number` is its id."""
+        if moment.kind == STANDBY:
+            return
         if moment.kind == "view.started":
             self._first = moment.data["members"][:1] in ([], [self._me])
         if moment.kind == "member.failed":

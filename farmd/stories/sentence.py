@@ -46,6 +46,13 @@ def news(draft: Draft, text: str) -> str:
     return f"{about}: {new}." if new else ""
 
 
+def after_start(text: str, teller: str) -> str:
+    """`text` for a story that is older than the start of the server that tells it. How things stood then is past."""
+    for present in (" It is not well yet", f" {_NOT_YET.partition(':')[0]}"):
+        text = text.partition(present)[0]
+    return text if f"{teller} was rebooted" in text else f"{text} That was before {teller} last started."
+
+
 # -- a module ---------------------------------------------------------------------------------------------------------
 
 _OUTCOMES = {

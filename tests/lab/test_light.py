@@ -45,6 +45,7 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     assert [problem for node in web.nodes for problem in farm.status(node)["problems"]] == []
 
     standby = next(node for node in web.nodes if node != first)
+    assert [one["text"] for one in farm.events(standby) if "SECOND" in one["text"]] == ["web is SECOND (Ready)"]
     farm.lab.api(first).set_weight(standby, 50)
     (member,) = (one for one in farm.status(first)["members"] if one["name"] == standby)
     assert {one["group"]: one["weight"] for one in member["groups"] if one["weight"] != 50} == {"web": 0}

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -31,7 +32,7 @@ from farmd.model.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.checking import ModuleChecks
 from farmd.modules.keeper import ModuleKeeper
-from farmd.modules.machine import ModuleState
+from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptRunner
@@ -430,3 +431,14 @@ def test_rules_see_the_other_node() -> None:
     assert asyncio.run(far.look()) == known
     lost = {"remote.tcp.web": ResourceState.UNKNOWN, "cluster()": ResourceState.DOWN}
     assert asyncio.run(far.look()) == known | lost
+
+
+def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeeper], tmp_path: Path) -> None:
+    keeper, others = make('services = ["nginx"]'), MagicMock()
+    keeper.elsewhere, keeper.has_begun = others, True
+    catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
+    for standing in (catching_up, catching_up, ready, ready, (ModuleState.WAIT, Readiness.NOT_READY), ready):
+        others.standing.return_value = standing
+        keeper.note_others(can=keeper.machine.others_can)
+    told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
+    assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]

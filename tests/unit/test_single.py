@@ -92,6 +92,7 @@ class Job:
             serving=False,
             allow=lambda allowed, at_once: self.machine.allow(allowed, at_once=at_once),
             clear=self._clear,
+            note_standby=lambda: None,
             last_will=lambda: "end it" if self.machine.runs else "",
         )
         engine = SimpleNamespace(goes_by_our_config=lambda _: True, ask=self._ask)

@@ -541,7 +541,7 @@ def test_orders_do_not_push_a_failure_out_of_the_status(tmp_path: Path) -> None:
     daemon.events.last_id = 0
     desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
     for number in range(1, 8):
-        desk._keep(cast(StoryData, {"id": f"node1-{number}", "ordered": number > 1, "rows": []}))
+        desk._keep({**STORY, "id": f"node1-{number}", "ordered": number > 1})
     assert [one["id"] for one in asyncio.run(desk.show()).data] == ["node1-1"]
 
 
@@ -580,7 +580,8 @@ def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
     assert asyncio.run(write("", ["node1 heard no majority."])) == [], "node2 has told it"
 
 
-def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path) -> None:
+def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(storydesk, "up_since_ms", lambda: 0)
     daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
     daemon.events.last_id = 9000
     daemon.events.during.return_value = []
@@ -591,6 +592,29 @@ def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path) -> N
         daemon.events.since.return_value = oldest
         asyncio.run(desk._hear_late("node2"))
         assert desk._kept() == [told]
+
+
+@pytest.mark.parametrize("end", ["It is not well yet: see `farmctl status`.", "It does not serve there yet: see it."])
+def test_a_story_that_a_power_cut_has_broken_off_is_past(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    desk = StoryDesk(farms.config(tmp_path), MagicMock(), MagicMock())
+    desk._keep({**STORY, "text": f"web moved. {end}", "is_over": False, "ordered": False})
+
+    def shown(started_ms: int) -> tuple[str, bool]:
+        monkeypatch.setattr(storydesk, "up_since_ms", lambda: utc_ms(STORY["at"]) + started_ms)
+        (story,) = asyncio.run(desk.show()).data
+        return story["text"], story["is_over"]
+
+    assert shown(-60_000) == (f"web moved. {end}", False)
+    assert shown(60_000) == ("web moved. That was before node1 last started.", True)
+
+
+def test_a_node_that_becomes_a_standby_is_in_no_story(tmp_path: Path) -> None:
+    standby, daemon = event(30, 3000, "module.standby", module="web"), MagicMock()
+    assert hear("node1", [*KILLED, standby])[0].drafts == hear("node1", KILLED)[0].drafts
+    daemon.events.during.return_value = [*KILLED, standby]
+    assert StoryDesk(farms.config(tmp_path), daemon, MagicMock())._during(0, 1) == KILLED
 
 
 def test_a_story_goes_on_after_the_reboot_that_it_is_about(tmp_path: Path) -> None:
