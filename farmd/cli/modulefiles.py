@@ -23,6 +23,7 @@ from farmd.cli.status import condition, require_started
 from farmd.model import forecast
 from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes
+from farmd.revisions.changelock import has_majority
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -240,9 +241,9 @@ def remove(
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
     """Refused if the module could be stopped, but then not removed."""
-    voters = [one for one in members if one["voter"]]
-    away = [one["name"] for one in voters if one["state"] in SILENT]
-    if away and 2 * len(away) >= len(voters):
+    voters = {one["name"] for one in members if one["voter"]}
+    away = [one["name"] for one in members if one["voter"] and one["state"] in SILENT]
+    if away and not has_majority(voters, voters.difference(away)):
         cause = f"a majority of the voters must agree to its removal, and {listed(away)} cannot; it was not stopped"
         step = "Bring them back. For a server that is lost for good, run `farmctl replace NODE --alone`"
         raise Refused(f"module {module}", cause, step)

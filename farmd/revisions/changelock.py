@@ -12,7 +12,7 @@ its lock only for a later time than before.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Sequence, Set
 from dataclasses import dataclass
 
 from farmd.base.errors import PeerError, Refused
@@ -62,8 +62,8 @@ def overtaken(newest: Revision) -> Refused:
     return Refused("the configuration", cause, "See that change with `farmctl history`; then apply your change again")
 
 
-def has_majority(voters: Voters, agreed: Collection[NodeId]) -> bool:
-    """Whether more than half of the voters are among them."""
+def has_majority(voters: Set[NodeId | str], agreed: Collection[NodeId | str]) -> bool:
+    """Whether more than half of the voters are among `agreed`; both by number, or both by name."""
     return 2 * len(voters & set(agreed)) > len(voters)
 
 
