@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from farmd.cluster.engine.announcer import ROUNDS_S
 from farmd.config.farmconfig import AttachMode, Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -144,18 +145,22 @@ def test_a_killed_daemon_under_load_is_noticed_by_nobody(farm: Farm) -> None:
         assert running.tally().since(before).whole
 
 
-@pytest.mark.parametrize("vip", [VIP, VIP6], ids=["ARP", "ND"])
-def test_neighbours_of_a_dead_node_learn_a_living_one(directed: Farm, vip: Address) -> None:
-    farm = directed
+def outlast_announcements(farm: Farm, vip: Address) -> None:
+    """Leave client1 believing that `vip` is at node2. It follows each announcement of a farm that has just begun."""
 
     def stays_with_node2() -> bool:
-        """The farm announces its VIPs as it begins, three times in 1.5 s."""
         make_neighbour(farm, "client1", vip, "node2")
-        time.sleep(1)
+        time.sleep(ROUNDS_S[-1])
         answered = curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION))[0] == 0
         return answered and neighbour(farm, "client1", vip) == "node2"
 
     farm.wait("the first announcements are over", stays_with_node2)
+
+
+@pytest.mark.parametrize("vip", [VIP, VIP6], ids=["ARP", "ND"])
+def test_neighbours_of_a_dead_node_learn_a_living_one(directed: Farm, vip: Address) -> None:
+    farm = directed
+    outlast_announcements(farm, vip)
     before = counted(farm, "node1", "arp-announced")
     farm.lab.link_down("node2")
     farm.wait("client1 knows node3", lambda: neighbour(farm, "client1", vip) == "node3", seconds=PATIENCE_S)
@@ -176,11 +181,14 @@ def prober(farm: Farm, vip: Address) -> Address:
 def test_a_neighbour_that_asks_one_node_is_told_by_the_owner(directed: Farm, vip: Address) -> None:
     """Linux asks the node that it knows, and no other, whether the VIP is still there."""
     farm = directed
+    outlast_announcements(farm, vip)  # One that came after the owner's answer would replace it for good.
+    before = {node: counted(farm, node, "sent-to-owner") for node in NODES}
     source = prober(farm, vip)
     owner = farm.lab.api("node1").explain(str(source)).data["owner"]
     stranger = next(node for node in NODES if node != owner)
     mac = farm.lab.plan.host(stranger).links[0].mac_text
     probe = ["ip", "neigh", "replace", str(vip), "lladdr", mac, "dev", "eth0", "nud", "probe"]
+    assert farm.lab.exec("client1", probe).returncode == 0
 
     def knows_the_owner() -> bool:
         if neighbour(farm, "client1", vip) is None:  # nobody answered in time; nothing but the probe makes it ask
@@ -188,7 +196,7 @@ def test_a_neighbour_that_asks_one_node_is_told_by_the_owner(directed: Farm, vip
         return neighbour(farm, "client1", vip) == owner
 
     farm.wait("client1 knows the owner", knows_the_owner, seconds=PATIENCE_S)
-    assert counted(farm, stranger, "sent-to-owner") > 0
+    assert counted(farm, stranger, "sent-to-owner") > before[stranger]
 
 
 def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> None:
