@@ -196,14 +196,26 @@ def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm:
     """Its filter answers for the VIPs at the port's MAC address, and its kernel for its own address at the bridge's."""
     farm = make_farm(delivery=Delivery.DIRECTED)
     node = farm.lab.plan.host("node2")
+
+    def named() -> set[str]:
+        return {event["text"][-17:] for event in farm.events("node1") if event["type"] == "vip.claimed"}
+
+    def let_node1_find(rival: str) -> str:
+        """Returns the rival's MAC address, just after node1 has asked the network who has the VIP."""
+        mac = farm.lab.plan.host(rival).links[0].mac_text
+        on(farm, rival, "ip", "address", "add", f"{VIP}/32", "dev", "eth0")
+        farm.wait(f"node1 names {rival}", lambda: mac in named(), seconds=60)
+        return mac
+
+    for other in ("node1", "node3"):  # Only the owner of the asker's bucket answers.
+        farm.lab.api("node2").drain(other)
+    first = let_node1_find("client1")
     commands = ["link add br1 address 02:00:00:00:aa:01 up type bridge", "address flush dev eth0"]
-    commands += ["link set eth0 master br1", f"address add {node.addresses[0]} dev br1"]
+    commands += ["link set eth0 master br1"]
+    commands += [f"address add {one} dev br1{' nodad' * (one.version == 6)}" for one in node.addresses]
     netns.ip_batch(node.namespace, "\n".join(commands) + "\n")
-    on(farm, "client2", "ip", "address", "add", f"{VIP}/32", "dev", "eth0")  # Shows when the nodes have asked.
-    for name in ("node1", "node3"):
-        farm.wait("it has asked who has the VIP", partial(has_told, farm, name, "vip.claimed"), seconds=60)
-        named = {event["text"][-17:] for event in farm.events(name) if event["type"] == "vip.claimed"}
-        assert named == {farm.lab.plan.host("client2").links[0].mac_text}
+    second = let_node1_find("client2")
+    assert named() == {first, second}
 
 
 CLONE = """
