@@ -54,6 +54,8 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         obstacle = Obstacle("it has no content until you say which server has the right files", order)
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         obstacle = Obstacle(why, _way_out(status))
+    elif role is CopyRole.IDLE and status.get("disk_hangs"):
+        obstacle = Obstacle(why)
     peer, history = status["peer"], status["history"]
     return CopySeen(
         role,

@@ -20,6 +20,7 @@ import struct
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests.mirror.volatile import BLOCK, GONE, NAME, READY
@@ -119,6 +120,16 @@ class VolatileDisk(Disk):
         """First the disk's power, so that nothing flushes it any more, then the machine's."""
         self.die()
         super().lose()
+
+    @contextlib.contextmanager
+    def hanging(self) -> Iterator[None]:
+        """Inside, the disk answers nothing, not even with an error."""
+        assert self._server is not None
+        self._server.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._server.send_signal(signal.SIGCONT)
 
     def die(self) -> None:
         """The disk alone: the machine goes on, and gets an error for whatever it reads or writes."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,8 +17,10 @@ from farmd.base.walk import names_below
 from farmd.cli.status import unhealthy
 from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.beneath import remove_tree
+from farmd.mirror.datapath.covers import is_covered
 from tests.mirror.logpair import LogPair
-from tests.mirror.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.power import VolatileDisk
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, run
 from tests.mirror.writing import until
@@ -89,13 +91,10 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
 
         @contextmanager
         def hanging(name: str) -> Iterator[None]:
-            run("fsfreeze", "--freeze", one.second)
-            try:
+            with frozen(one):
                 waiting = program.submit((one.wal / name).mkdir)
                 yield
                 assert not waiting.done()
-            finally:
-                run("fsfreeze", "--unfreeze", one.second)
             waiting.result(60)
 
         with hanging("busy"):
@@ -104,12 +103,87 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
         with hanging("hangs"):
             trouble = one.wait("told of it", lambda status: status["has_disk_trouble"])["trouble"]
             assert f"{one.wal} hangs" in trouble
-            assert "`farmctl mirror promote m` on node 2" in trouble
+            assert "After 72 s this node hands over to node 2 by itself" in trouble
+            nodes.two.wait("told of it", lambda status: "the disk of node 1 hangs" in status["trouble"])
             one.ctl("status", "--check", code=3)
             assert unhealthy(one.api().status().data) == [f"mirror m: {trouble}"]
         one.wait("well again", lambda status: not status["trouble"])
         assert told() == ["mirror.disk-hangs", "mirror.disk-answers"]
         equal(nodes, one)
+
+
+SOON = """
+from farmd.mirror.node import hangingdisk
+hangingdisk.HANDOVER_PEER_TIMEOUTS = 4
+"""
+
+
+@contextmanager
+def frozen(node: MirrorNode) -> Iterator[None]:
+    """Its second file system takes no changes."""
+    run("fsfreeze", "--freeze", node.second)
+    try:
+        yield
+    finally:
+        run("fsfreeze", "--unfreeze", node.second)
+
+
+@contextmanager
+def silent(node: MirrorNode) -> Iterator[None]:
+    """The device of its copy, its record and its logs answers nothing."""
+    assert isinstance(node.disk, VolatileDisk)
+    with node.disk.hanging():
+        yield
+
+
+def takes_over(nodes: TwoNodes, waiting: Future[None]) -> None:
+    """Node 2 serves with all that was committed, and the write that waited on node 1 has failed."""
+    nodes.two.wait("primary", lambda status: status["role"] == "primary")
+    assert isinstance(waiting.exception(30), OSError)
+    assert (nodes.two.directories[-1] / "table").read_bytes() == b"committed"
+    write(nodes.two.directories[-1] / "table", b"committed later")
+
+
+@pytest.mark.parametrize("by", ["itself", "swap"])
+def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(tmp_path: Path, by: str) -> None:
+    with (
+        ThreadPoolExecutor(1) as program,
+        mutated(tmp_path, SOON * (by == "itself")),
+        TwoNodes("hho", second="ext4", peer_timeout_s=2.0, arbiter="operator") as nodes,
+    ):
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.wal / "table", b"committed")
+        with frozen(one):
+            waiting = program.submit(write, one.wal / "never committed", b"x")
+            if by == "swap":
+                one.wait("told of it", lambda status: "swap m --force" in status["trouble"])
+                one.ctl("swap", "--force")
+            takes_over(nodes, waiting)
+            assert is_covered(one.places["wal"])
+            assert "disk hangs" in one.refused("promote", "--accept", "inconsistent")
+            two.wait("saying why it is alone", lambda status: "the disk of node 1 hangs" in status["why"])
+            assert one.status()["consistent"], "a resync has begun while the old data path may still write"
+        equal(nodes, two)
+        assert [path.name for path in one.wal.iterdir()] == ["table"]
+        assert two.status()["last_resync"]["plan"] == "log"
+        assert not one.status()["trouble"]
+
+
+@pytest.mark.parametrize("options", [(), ("--image", "64M")], ids=["files", "image"])
+def test_a_primary_whose_only_disk_answers_nothing_hands_over(tmp_path: Path, options: tuple[str, ...]) -> None:
+    with (
+        ThreadPoolExecutor(1) as program,
+        mutated(tmp_path, SOON),
+        TwoNodes("hhs", *options, disks={1: "256M"}, disk=VolatileDisk, peer_timeout_s=2.0) as nodes,
+    ):
+        begin(nodes)
+        table = nodes.one.data / "table"
+        write(table, b"committed")
+        with silent(nodes.one):
+            takes_over(nodes, program.submit(write, table.with_name("never committed"), b"x"))
+        nodes.one.wait("secondary", lambda status: status["role"] == "secondary")
+        assert nodes.two.ctl("verify")["equal"]
 
 
 def nest(top: Path, depth: int) -> None:

@@ -46,6 +46,7 @@ from farmd.mirror.protocol.events import (
     ClaimAnswered,
     CopyTouched,
     DiskFailed,
+    DiskHangs,
     DiskSpace,
     DisksSynced,
     Flushed,
@@ -290,6 +291,40 @@ def test_a_primary_whose_disk_fails_hands_over_only_to_a_peer_in_sync() -> None:
         type(each.message) for each in node.handle(0, PeerSaid(1, PEER)) if isinstance(each, SendToPeer)
     ]
     assert StopServing in _kinds(node.handle(0, DiskFailed("Input/output error", is_log=True)))
+
+
+def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync() -> None:
+    node = _synced()
+    assert _said(node.handle(0, DiskHangs("it hangs"))) == [Hello]
+    assert node.handle(0, DiskHangs("it hangs")) == []
+    commands = node.handle(0, DiskHangs("it hangs", is_overdue=True))
+    kinds, resigned = _kinds(commands), SendToPeer(1, Resigned(node.record.generation, True))
+    assert kinds.index(StopServing) < commands.index(resigned)
+    assert not {Persist, Flush, Disconnect} & set(kinds)
+
+    alone = _primary()
+    assert StopServing not in _kinds(alone.handle(0, DiskHangs("it hangs", is_overdue=True)))
+
+
+def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_waits_for_the_disk() -> None:
+    node = _synced()
+    node.handle(0, DiskHangs("it hangs", is_overdue=True))
+    assert "disk hangs" in _refusal(node.handle(0, Ordered(Promote(Accept.INCONSISTENT))))
+    new = Generation(9, 9)
+    node.handle(0, PeerSaid(1, replace(PEER, primary=True, generation=new, history=(*node.record.history, _era(new)))))
+    asked = PeerSaid(1, BecomeTarget(new, Plan.LOG, node.record.generation))  # as an older release would
+    assert TargetReady not in _said(node.handle(0, asked))
+    node.handle(0, DiskHangs(""))
+    assert TargetReady in _said(node.handle(0, asked))
+
+
+@pytest.mark.parametrize("order", [Demote(), Demote(handover=True), Stop()])
+@pytest.mark.parametrize("is_known", [True, False], ids=["ordered in a hang", "a hang after the order"])
+def test_an_order_to_resign_does_not_wait_for_a_hanging_disk(order: Demote | Stop, is_known: bool) -> None:
+    node, events = _synced(), (DiskHangs("it hangs"), Ordered(order))
+    commands = [each for event in events[:: 1 if is_known else -1] for each in node.handle(0, event)]
+    assert OrderDone(order) in commands
+    assert SendToPeer(1, Resigned(node.record.generation, order == Demote(handover=True))) in commands
 
 
 def _resyncs(commands: list[Command]) -> bool:

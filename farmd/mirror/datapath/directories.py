@@ -19,7 +19,7 @@ from farmd.config import mirrorfile
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.filesystem import compose
-from farmd.mirror.datapath.kernelmounts import layers, remove_dead, top
+from farmd.mirror.datapath.kernelmounts import abort, layers, remove_dead, top
 
 POINT = "mount"
 """The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
@@ -77,6 +77,7 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 def clear(config: MirrorConfig, folder: Path) -> None:
     """Unmount the FUSE mounts that ended data paths have left. Covers stay. Only with the agent's lock held."""
+    abort(folder / POINT)  # The kernel does that itself only when the data path's last thread has left its disk.
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)

@@ -27,7 +27,7 @@ from farmd.base.handles import scoped
 from farmd.mirror.datapath.mounttable import Mount, MountTable
 
 FILE_SYSTEM = "fuse.farmd-mirror"
-_DETACH, _EXPIRE, _NOFOLLOW = 2, 4, 8
+_FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
 _NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR = 0x20000, -100, 1, 4
 _DONT_SYNC, _STATX_BYTES, _DEVICE_AT = 0x4000, 256, 136
@@ -81,6 +81,12 @@ class BindMounts:
 def remove_dead(directory: Path) -> None:
     """Unmount what ended mirrors left at `directory`. Never while a mirror may run there."""
     unmount_all(directory, lambda mount: mount.kind == FILE_SYSTEM)
+
+
+def abort(directory: Path) -> None:
+    """If a mirror is mounted at `directory`, let all its operations fail, also those that its data path has begun."""
+    if is_ours(directory):
+        _unmount(directory, _FORCE | _DETACH)
 
 
 def is_ours(directory: Path) -> bool:

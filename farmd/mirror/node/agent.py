@@ -65,7 +65,7 @@ class Agent:
 
     stepped_down = ""
     """Why this node serves no more, until it has a role again."""
-    hanging_disk = ""  # Which disk hangs now, in words for the status: see `hangingdisk`.
+    hanging_disk = ""  # Which disk hangs now, in words for the status.
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config, self.folder, self.files = config, folder, files
@@ -402,7 +402,7 @@ class Agent:
         else:
             answer.set_result(None)
 
-    def publish_event(self, command: do.PublishEvent, log: Callable[..., object] = _log.info) -> None:
+    def publish_event(self, command: do.PublishEvent) -> None:
         """Write an event into the log, and give it to farmd."""
         data = {name: str(value) for name, value in command.data.items()}
         event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
@@ -413,7 +413,7 @@ class Agent:
             self.stepped_down = command.text
         elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
             self.trouble = self.stepped_down = ""
-        log("%s: %s", command.kind.value, command.text)
+        (disk.log_in_a_thread if self.hanging_disk else _log.info)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:
         _log.error("a task failed", exc_info=error)

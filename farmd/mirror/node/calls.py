@@ -140,7 +140,7 @@ class AgentCalls:
         if (silence := agent.arbiter_silence()) is not None:
             raise silence
         await agent.primary.keep_covered()
-        if not agent.primary.is_mounted:
+        if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
             await asyncio.to_thread(refuse_read_only, agent.config, agent.folder)
         await self._wait_for_peer_or_its_loss()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving

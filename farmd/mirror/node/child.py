@@ -19,6 +19,7 @@ from farmd.base.lineformat import Message
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.deadlock import DeadlockWatch
+from farmd.mirror.resync.frames import LogWrong
 
 ANSWER_S = 30.0
 END_S = 5.0
@@ -71,6 +72,11 @@ class ChildProcess:
         """Whether the child has ended."""
         return self._reader.done() or self._reaped.is_set()
 
+    @property
+    def is_reaped(self) -> bool:
+        """Whether the last of its threads has ended, so that it cannot write to the disk any more."""
+        return self._reaped.is_set()
+
     async def do(self, verb: str, *fds: int, **order: Any) -> Message:
         """Send an order, with descriptors, and return the answer.
 
@@ -97,6 +103,13 @@ class ChildProcess:
         except TimeoutError:
             self._process.kill()
             await self._reaped.wait()
+
+    def abandon(self) -> None:
+        """Kill the child, and do not wait. A thread that waits for a disk may still finish that one system call."""
+        self._line.close()
+        self._reader.cancel()
+        if not self.is_reaped:
+            os.kill(self.pid, signal.SIGKILL)
 
     def _reap(self, ending: int) -> None:
         """The child has ended. The kernel says so only when every process in its PID namespace is gone."""
@@ -131,6 +144,30 @@ class ChildProcess:
         except Exception:  # A hostile peer may control the child, which may then send anything.
             _log.exception("%s sent a message that the agent cannot use", _NAME)
         self.on_event({"type": "gone"})
+
+
+class LongOrders:
+    """The data path's last checkpoint and last resync. It answers such an order at once, and ends it by an event."""
+
+    def __init__(self) -> None:
+        self._begun: dict[str, asyncio.Future[Message]] = {}
+
+    def begin(self, what: str) -> asyncio.Future[Message]:
+        """The data path is about to begin a checkpoint or a resync. Returns a future for the event of its end."""
+        self._begun[what] = asyncio.get_running_loop().create_future()
+        return self._begun[what]
+
+    def end(self, event: Message) -> None:
+        """A checkpoint or a resync has ended, or failed with a `text`."""
+        what = event["type"].partition("-")[0]
+        ended = self._begun.get(what)
+        if ended is None or ended.done():
+            return
+        if "text" in event:
+            kind = LogWrong if event.get("log_is_wrong") else KernelError
+            ended.set_exception(kind(f"the {what}", event["text"], SEE_LOG))
+        else:
+            ended.set_result(event)
 
 
 class SpareChild:

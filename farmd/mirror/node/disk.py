@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import logging
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -147,6 +148,11 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
             inside = os.statvfs(config.directory)
             return _is_too_little(inside.f_bavail, inside)
     return False
+
+
+def log_in_a_thread(form: str, *values: object) -> None:
+    """The log may be a file on a hanging disk. If the agent's loop waited for it, `status` would get no answer."""
+    asyncio.get_running_loop().run_in_executor(None, lambda: logging.getLogger(__name__).warning(form, *values))
 
 
 def says_no_room(error: str) -> bool:

@@ -1,22 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells people that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
+"""Notices that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
-The agent only looks at the data path's threads in /proc, which costs a write nothing. It does not hand over: it cannot
-tell a hanging disk from an overloaded one, and a data path cannot end while one of its threads waits for a disk.
+The agent only looks at the data path's threads in /proc, which costs a write nothing. It tells people soon. The core
+hands over much later, because a disk that is frozen for a snapshot, or whose path fails over, answers again.
+
+A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills it, and
+does not wait. The disk counts as hanging until that process is gone: its last system calls may still change the copy.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.deadlock import SERVING, threads_of
-from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.events import DiskHangs
 
 _PEER_TIMEOUTS = 3
 """A disk hangs after this many `peer_timeout_s`. A primary gives its peer's disk as long."""
-_log = logging.getLogger(__name__)
+HANDOVER_PEER_TIMEOUTS = 36
+"""The primary hands over after this many: 180 s. Linux gives a lost iSCSI path 120 s to come back."""
 
 
 class DiskWaits:
@@ -26,31 +29,31 @@ class DiskWaits:
         self._looks: dict[tuple[str, str, str], int] = {}
         """By the thread's name, id and count of context switches. A disk that answers changes that count."""
 
-    def look(self, threads: list[dict[str, str]], limit_s: float) -> set[str]:
-        """Call this once a second. Returns the names of the threads that have waited for `limit_s` or longer."""
+    def look(self, threads: list[dict[str, str]]) -> None:
+        """Call this once a second."""
         waiting = (each for each in threads if each["State"].startswith("D"))
         waits = ((each["Name"], each["Pid"], each["voluntary_ctxt_switches"]) for each in waiting)
         self._looks = {wait: self._looks.get(wait, -1) + 1 for wait in waits}
+
+    def stuck(self, limit_s: float) -> set[str]:
+        """The names of the threads that have waited for `limit_s` or longer."""
         return {name for (name, _, _), waited_s in self._looks.items() if waited_s >= limit_s}
 
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
-    """Keep `agent.hanging_disk` true, and publish an event when a hang begins and when it ends."""
-    waits, limit_s = DiskWaits(), _PEER_TIMEOUTS * agent.config.peer_timeout_s
+    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` true, and tell the core."""
+    waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
+    limit_s = _PEER_TIMEOUTS * timeout_s
     while True:
         await asyncio.sleep(1)
-        pid = agent.primary.data_path_pid
-        stuck = waits.look(threads_of(pid) if pid else [], limit_s)
-        before, agent.hanging_disk = agent.hanging_disk, _cause(agent, stuck, limit_s) if stuck else ""
-        if stuck and not before:
-            agent.publish_event(PublishEvent(MirrorEventType.DISK_HANGS, agent.hanging_disk, {}), _log_in_a_thread)
-        elif before and not stuck and pid:
-            agent.publish_event(PublishEvent(MirrorEventType.DISK_ANSWERS, "this node's disk answers again", {}))
-
-
-def _log_in_a_thread(form: str, *values: object) -> None:
-    """The log may be a file on the hanging disk. If the agent's loop waited for it, `status` would get no answer."""
-    asyncio.get_running_loop().run_in_executor(None, lambda: _log.warning(form, *values))
+        if primary.has_leftover:
+            continue
+        waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
+        stuck, hung = waits.stuck(limit_s), bool(agent.hanging_disk)
+        primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
+        if stuck or hung:
+            is_overdue = bool(waits.stuck(HANDOVER_PEER_TIMEOUTS * timeout_s))
+            agent.post(DiskHangs(agent.hanging_disk, is_overdue))
 
 
 def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:

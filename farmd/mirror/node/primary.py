@@ -17,11 +17,10 @@ from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, directories
-from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import bind, is_ours
 from farmd.mirror.node.agentfiles import AgentFiles
-from farmd.mirror.node.child import ChildProcess
+from farmd.mirror.node.child import ChildProcess, LongOrders
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
@@ -35,7 +34,6 @@ from farmd.mirror.protocol.events import (
     PeerSlow,
     ServingEnded,
 )
-from farmd.mirror.resync.frames import LogWrong
 
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the stream."""
@@ -75,8 +73,11 @@ class PrimarySide:
         self._paired = False
         """The data path sends every change to the peer."""
         self._gate = AckGate.CLOSED
-        self._begun: dict[str, asyncio.Future[Message]] = {}
-        """The last checkpoint and the last resync: futures that end with the data path's event."""
+        self._long_orders = LongOrders()
+        self.is_stuck = False
+        """The data path waits for a hanging disk: see `hangingdisk`."""
+        self._abandoned: ChildProcess | None = None
+        """The last data path that was killed while it was stuck."""
         self.idle_wait_s = IDLE_WAIT_S
         """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
@@ -91,6 +92,11 @@ class PrimarySide:
     def is_mounted(self) -> bool:
         """Whether applications can use the directory."""
         return self._mounted
+
+    @property
+    def has_leftover(self) -> bool:
+        """Whether a killed data path still waits for a disk. It may then change the copy and the journal once more."""
+        return self._abandoned is not None and not self._abandoned.is_reaped
 
     async def mount(self) -> None:
         """Mount the directory for applications. Raises FarmError."""
@@ -129,7 +135,9 @@ class PrimarySide:
         """Set whether writes may return without the peer. If a peer is attached, they wait for it even with ALONE."""
         self._gate = gate
         try:
-            if gate is AckGate.ALONE and self._child is not None and not self._paired:
+            if gate is AckGate.CLOSED and self.is_stuck:
+                await self._end()
+            elif gate is AckGate.ALONE and self._child is not None and not self._paired:
                 await self._child.do("go-alone")
             elif gate is AckGate.CLOSED and self._mounted:
                 await self.detach()
@@ -253,7 +261,7 @@ class PrimarySide:
         if self._child is None:
             return
         try:
-            ended = self._begins("checkpoint")
+            ended = self._long_orders.begin("checkpoint")
             await self._child.do("checkpoint")
             async with asyncio.timeout(2 * self._config.peer_timeout_s):
                 await ended
@@ -304,6 +312,8 @@ class PrimarySide:
             self._journal.set_must_compare_all()
             await self._data_path().do("log", everything=True)
             self._journal.clear_must_compare_all()
+        elif self.has_leftover:
+            self._journal.set_must_compare_all()
         else:
             self._journal.mark_everything()
 
@@ -321,7 +331,7 @@ class PrimarySide:
         """Send the peer what the activity log names, then attach the stream. Raises LogWrong, FarmError."""
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
-        ended = self._begins("resync")
+        ended = self._long_orders.begin("resync")
         try:
             await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
             result = await ended
@@ -375,27 +385,15 @@ class PrimarySide:
     async def _end(self) -> None:
         child, self._child = self._child, None
         self._mounted = self._paired = False
-        self._ended({"type": "resync-failed", "text": "the directory was unmounted"})
-        if child is not None:
+        self._long_orders.end({"type": "resync-failed", "text": "the directory was unmounted"})
+        if child is not None and self.is_stuck:
+            child.abandon()
+            self._abandoned = child
+        elif child is not None:
             await child.end()
         directories.clear(self._config, self._folder)
-
-    def _begins(self, what: str) -> asyncio.Future[Message]:
-        """The data path is about to begin a checkpoint or a resync. Returns a future for the event of its end."""
-        self._begun[what] = asyncio.get_running_loop().create_future()
-        return self._begun[what]
-
-    def _ended(self, event: Message) -> None:
-        """A checkpoint or a resync has ended, or failed with a `text`."""
-        what = event["type"].partition("-")[0]
-        ended = self._begun.get(what)
-        if ended is None or ended.done():
-            return
-        if "text" in event:
-            kind = LogWrong if event.get("log_is_wrong") else KernelError
-            ended.set_exception(kind(f"the {what}", event["text"], SEE_LOG))
-        else:
-            ended.set_result(event)
+        if self._image is not None and self.is_stuck:  # Only now: its ext4 waited for the data path.
+            await asyncio.to_thread(self._image.drop)
 
     def _on_event(self, child: ChildProcess, event: Message) -> None:
         if child is not self._child:
@@ -405,7 +403,7 @@ class PrimarySide:
                 self._paired = False
                 self._peer.drop(event.get("text") or "the stream ended")
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
-                self._ended(event)
+                self._long_orders.end(event)
             case "disks-synced":
                 self._post(DisksSynced(self._peer.session, event["number"]))
             case "disk-failed":

@@ -15,6 +15,7 @@ from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unreachable
+from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
 from farmd.mirror.protocol.messages import RESTORED_GAP
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -144,7 +145,7 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
     if (unreachable := why_unreachable(agent.config, agent.folder)) or not agent.primary.is_mounted:
-        return unreachable
+        return unreachable or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
     if silent_s > agent.config.peer_timeout_s:
         return (
@@ -156,14 +157,24 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             "this node's disk has failed a read or a write, and may lack data that programs still see. "
             f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
         )
-    return ""
+    return _peers_hanging_disk(agent)
+
+
+def _peers_hanging_disk(agent: Agent) -> str:
+    hello = agent.peer.hello
+    if hello is None or not hello.hangs:
+        return ""
+    return f"the disk of node {agent.config.other} hangs. See `farmctl mirror status {agent.config.name}` there"
 
 
 def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
-    """An order on this node would wait for the hanging disk, too."""
-    peer, promote = f"node {agent.config.other}", f"`farmctl mirror promote {agent.config.name}`"
+    """The advice fits a module, too: it follows a mirror that hands over."""
+    peer, config = f"node {agent.config.other}", agent.config
+    if agent.core.phase is not MirrorPhase.PRIMARY:
+        return "This node serves no more, and takes part again by itself when that disk answers"
     if in_sync:
-        return f"To go on without this disk, cut this server's power, then run {promote} on {peer}"
+        limit_s, swap = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s, f"`farmctl mirror swap {config.name} --force`"
+        return f"After {limit_s:g} s this node hands over to {peer} by itself. To do that now, run {swap} here"
     return f"Mend this disk if you can: {peer} is not in sync, and may lack what was written here"
 
 

@@ -150,11 +150,16 @@ def drop_outdated_claim(state: MirrorState) -> None:
             _denied(state, Register(theirs.generation, theirs.node))
 
 
-def step_down(state: MirrorState, why: str) -> None:
-    """Stop being primary at once. Operations without an answer fail; the activity log keeps what they touched."""
+def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> None:
+    """Stop being primary at once. Operations without an answer fail; the activity log keeps what they touched.
+
+    The peer gets `message` when this node serves no more. Without a message a peer that follows is disconnected.
+    """
     state.set_gate(AckGate.CLOSED)
     state.out.append(StopServing(when_idle=False))
-    if state.peer_sync is not PeerSync.NONE and state.session is not None:
+    if message is not None:
+        state.send(message)
+    elif state.peer_sync is not PeerSync.NONE and state.session is not None:
         state.out.append(Disconnect(state.session, why))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
     state.step_down_at_ns = state.peer_due_ns = FAR_NS

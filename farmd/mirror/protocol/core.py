@@ -66,6 +66,7 @@ from farmd.mirror.protocol.events import (
     CopyIsIntact,
     CopyTouched,
     DiskFailed,
+    DiskHangs,
     DiskSpace,
     DisksSynced,
     Event,
@@ -139,18 +140,10 @@ class MirrorCore:
             case VerifyEnded():
                 counts = {"differences": event.differences, "not_compared": event.not_compared}
                 state.publish(MirrorEventType.VERIFIED, _verdict(event), **counts)
-            case LocalFailure():
-                self._on_failure(event.cause)
             case PeerSlow():
                 state.publish(MirrorEventType.PEER_SLOW, event.cause)
-            case CopyIsIntact():
-                target.on_restored(state, event)
-            case CopyTouched():
-                target.on_touched(state, event.path)
-            case DiskSpace():
-                self._on_disk_space(now_ns, is_full=event.is_full)
-            case DiskFailed():
-                self._on_disk_failed(event)
+            case _:
+                self._on_news_of_copy(now_ns, event)
         return self._commands(now_ns)
 
     def tick(self, now_ns: int) -> list[Command]:
@@ -201,6 +194,22 @@ class MirrorCore:
         """Whether the event belongs to an earlier connection."""
         session = self._state.session
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
+
+    def _on_news_of_copy(self, now_ns: int, event: Event) -> None:
+        """Something has happened to this node's copy, or to its disk."""
+        match event:
+            case LocalFailure():
+                self._on_failure(event.cause)
+            case CopyIsIntact():
+                target.on_restored(self._state, event)
+            case CopyTouched():
+                target.on_touched(self._state, event.path)
+            case DiskSpace():
+                self._on_disk_space(now_ns, is_full=event.is_full)
+            case DiskFailed():
+                self._on_disk_failed(event)
+            case DiskHangs():
+                resigning.on_disk_hangs(self._state, now_ns, event)
 
     def _on_recovered(self, now_ns: int, log_usable: bool) -> None:
         state = self._state

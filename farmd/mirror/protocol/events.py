@@ -126,6 +126,15 @@ class DiskFailed:
 
 
 @dataclass(frozen=True, slots=True)
+class DiskHangs:
+    """The data path waits for a disk that reports no error. An empty `cause`: it does not wait any more."""
+
+    cause: str
+    is_overdue: bool = False
+    """It has waited for so long that the peer should take over."""
+
+
+@dataclass(frozen=True, slots=True)
 class CopyTouched:
     """Somebody unmounted the cover that hides a directory, so programs could write to the copy unreplicated."""
 
@@ -171,6 +180,7 @@ Event = (
     | VerifyEnded
     | LocalFailure
     | DiskFailed
+    | DiskHangs
     | DiskSpace
     | CopyTouched
     | CopyIsIntact

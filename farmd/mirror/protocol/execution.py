@@ -69,6 +69,8 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         return refusals.wrong_role("promote", "resigning", "Try again when it is no longer primary.")
     if state.is_primary:
         return None
+    if state.disk_hangs:
+        return refusals.disk_hangs(state)
     if theirs is not None and theirs.primary and not state.split_brain:
         return refusals.peer_serves(state)
     if state.handed_over and order.accept < Accept.STALE:

@@ -48,6 +48,8 @@ class Hello:
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
     tally: int | None = None
     """See `tally`. None: the node runs a release that keeps no tally."""
+    hangs: bool = False
+    """The node's disk hangs. The node does not become a target until it answers."""
 
     def is_restored(self, other: Hello) -> bool:
         """Whether this node's tally is far behind that of `other`: it was restored from a snapshot, or it is new."""
@@ -88,8 +90,8 @@ class Consistent:
 class Resigned:
     """From the primary: I am not primary any more. `handover`: take over.
 
-    It follows a checkpoint, so the peer has all that was acknowledged. A primary whose disk has failed sends it at
-    once: then the peer has only what the `AckMode` promises.
+    It follows a checkpoint, so the peer has all that was acknowledged. A primary whose disk has failed or hangs sends
+    it at once: then the peer has only what the `AckMode` promises.
     """
 
     generation: Generation
@@ -181,4 +183,5 @@ _READERS: dict[str, Any] = {
     "handover": _bool,
     "full": _bool,
     "tally": _tally,
+    "hangs": _bool,
 }

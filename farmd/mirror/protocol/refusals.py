@@ -155,6 +155,11 @@ def peer_serves(state: MirrorState) -> Refused:
     return Refused("promote", f"{state.peer_name} is primary", step)
 
 
+def disk_hangs(state: MirrorState) -> Refused:
+    """The old data path still waits for the disk."""
+    return Refused("promote", "this node's disk hangs", f"See `dmesg`, and mend it. Or promote {state.peer_name}.")
+
+
 def handed_over(state: MirrorState) -> Refused:
     """The peer was told to take over and has not answered yet."""
     return Refused(

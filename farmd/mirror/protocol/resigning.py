@@ -3,6 +3,8 @@
 
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
+
+A primary whose disk hangs can make nothing durable. It steps down instead, and its copy is then as after a crash.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from farmd.mirror.protocol.commands import (
     StopReceiving,
     StopServing,
 )
+from farmd.mirror.protocol.events import DiskHangs
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.orders import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
@@ -74,9 +77,35 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     if state.resign_order is not order:
         state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
-    if not waits or now_ns >= state.resign_at_ns:
+    if state.disk_hangs:
+        _leave_hanging_disk(state, now_ns)
+    elif not waits or now_ns >= state.resign_at_ns:
         state.phase = MirrorPhase.RESIGNING
         state.out.append(StopServing(when_idle=True))
+
+
+def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
+    """Tell people. If the hang lasts, hand over to a peer in sync. Without one, only this copy has the newest data."""
+    hung, state.disk_hangs = state.disk_hangs, bool(event.cause)
+    if state.disk_hangs and not hung:
+        state.publish(MirrorEventType.DISK_HANGS, event.cause)
+    elif hung and not state.disk_hangs:
+        state.publish(MirrorEventType.DISK_ANSWERS, "this node's disk answers again")
+    is_due = event.is_overdue and state.peer_sync is PeerSync.SYNCED and state.record.claim is None
+    if state.disk_hangs and (is_due or state.phase is MirrorPhase.RESIGNING):
+        _leave_hanging_disk(state, now_ns)
+
+
+def _leave_hanging_disk(state: MirrorState, now_ns: int) -> None:
+    """Step down, and then tell a peer in sync. The record stays as it is: it may be on the disk that hangs."""
+    order, state.resign_order = state.resign_order, None
+    wants_handover = order is None or (isinstance(order, Demote) and order.handover)
+    is_synced = state.peer_sync is PeerSync.SYNCED
+    why = "its disk hung" + f", so {state.peer_name} was told to take over" * (is_synced and wants_handover)
+    claims.step_down(state, why, Resigned(state.record.generation, wants_handover) if is_synced else None)
+    if is_synced and wants_handover:
+        _await_takeover(state, now_ns)
+    _answer(state, order, has_told_peer=is_synced)
 
 
 def resign_if_due(state: MirrorState, now_ns: int) -> None:
@@ -105,9 +134,13 @@ def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
     handover = isinstance(state.resign_order, Demote) and state.resign_order.handover
     generation = state.record.generation
     _resigned(state, Resigned(generation, handover))
-    if handover and state.session is not None:
-        # With the operator's arbiter both nodes could be promoted now. So this node refuses a promotion until the peer
-        # has answered.
+    if handover:
+        _await_takeover(state, now_ns)
+
+
+def _await_takeover(state: MirrorState, now_ns: int) -> None:
+    """Refuse a promotion until the peer has answered. With the operator's arbiter both nodes could be promoted now."""
+    if state.session is not None:
         state.handed_over = True
         state.peer_due_ns = now_ns + state.settings.answer_ns
 
@@ -154,9 +187,13 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
         state.out.append(Disconnect(state.session, "this node stopped being primary before the resync was done"))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
     state.publish(MirrorEventType.RESIGNED, "this node has stopped being primary in the planned way")
+    _answer(state, order, has_told_peer=message is not None)
+
+
+def _answer(state: MirrorState, order: Demote | Stop | None, *, has_told_peer: bool) -> None:
     if isinstance(order, Stop):
         _halt(state, order)
-    elif isinstance(order, Demote) and order.handover and message is None:
+    elif isinstance(order, Demote) and order.handover and not has_told_peer:
         state.refuse(order, refusals.not_handed_over(state))
     elif order is not None:
         state.done(order)

@@ -31,6 +31,8 @@ def why_no_resync(state: MirrorState) -> str:
             "the path. When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
+    if theirs is not None and theirs.hangs:
+        return f"the disk of {peer} hangs. A resync begins by itself when that disk answers again"
     if theirs is not None and theirs.full and theirs.consistent:
         return (
             f"the disk of {peer} is full, so its copy is left as it was. Make room there. If you have removed files "

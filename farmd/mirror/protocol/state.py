@@ -157,6 +157,8 @@ class MirrorState:
     """When this primary lost a peer in sync, its own disk was full, too."""
     disk_failed: bool = False
     """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
+    disk_hangs: bool = False
+    """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
     missed_no_writes: bool = False
     """This node knows of no writes that it has missed.
 
@@ -270,6 +272,7 @@ class MirrorState:
             log_usable=self.log_usable,
             full=self.is_full,
             tally=record.tally,
+            hangs=self.disk_hangs,
         )
 
     def flush(self) -> None:

@@ -98,6 +98,10 @@ def _whom_to_promote(state: MirrorState) -> str:
         return f"this copy is stale: promote {peer}"
     if theirs is None:
         return f"{peer} has not answered yet"
+    if state.disk_hangs:
+        return f"this node's disk hangs: mend it, or promote {peer}"
+    if theirs.hangs:
+        return f"the disk of {peer} hangs: mend it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     return "promote either node" if is_equal else "promote this node"
 

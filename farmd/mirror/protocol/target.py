@@ -23,7 +23,7 @@ _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY,
 
 def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     """Become the peer's target. The record says that the copy is not consistent before anything overwrites it."""
-    if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None:
+    if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None or state.disk_hangs:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
     before = state.record if state.record.consistent else None
