@@ -175,6 +175,31 @@ def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
         assert differences(one.data, two.data) == []
 
 
+@pytest.mark.parametrize("way_out", ["repair", "accept"])
+def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_out: str) -> None:
+    with TwoNodes("vnp") as nodes:
+        one, two = nodes.nodes
+        (one.data / "table").write_text("right")
+        begin(nodes)
+        (two.data / "table").write_text("wrong")
+        one.ctl("verify", code=3)
+        two.wait("knowing it", lambda status: "this copy differs" in status["why"])
+        one.ctl("demote")
+        two.ctl("stop")
+        two.ctl("start")
+        two.wait("naming the way out", lambda status: "Promote node 1" in status["why"])
+        refusal = two.refused("promote")
+        assert "`farmctl mirror verify m --repair`" in refusal
+        assert "--accept stale" in refusal
+        if way_out == "repair":
+            one.ctl("promote")
+            one.wait_in_sync()
+            one.ctl("verify", "--repair")
+            one.ctl("demote")
+        two.ctl("promote", *(["--accept", "stale"] if way_out == "accept" else []))
+        assert (two.data / "table").read_text() == ("right" if way_out == "repair" else "wrong")
+
+
 NEVER_BEGINS = """
 from farmd.mirror.node.comparisons import Comparisons
 Comparisons.verify = lambda self, command: None

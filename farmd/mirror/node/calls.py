@@ -148,7 +148,8 @@ class AgentCalls:
             await self._pack()
         if agent.core.record.half_synced:
             await agent.snapshot.check()
-        order = replace(order, has_snapshot=has_snapshot(agent))
+        differs = agent.resync.last_verify.doubts_this_copy(agent.core.record.history)
+        order = replace(order, has_snapshot=has_snapshot(agent), differs=differs)
         if order.accept is Accept.STALE and order.has_snapshot:
             await agent.restore_snapshot()
         return order

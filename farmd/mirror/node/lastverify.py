@@ -3,22 +3,32 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.durable import replace_file
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.protocol.generation import History
 
 _KIND = "verified"
+FILE = "verified"
+"""This file in the mirror's folder keeps the finding over a restart."""
 
 
 class LastVerify:
-    """The finding of the last verify on either node. It is kept in memory only."""
+    """The finding of the last verify on either node."""
 
-    def __init__(self, config: MirrorConfig, peer: MirrorPeer) -> None:
-        self._config, self._peer = config, peer
+    def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
+        self._config, self._peer, self._file = config, peer, folder / FILE
         self._differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""
+        with suppress(OSError, ValueError, LookupError):
+            self._read(json.loads(self._file.read_bytes()))
         peer.handlers[_KIND] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
@@ -29,8 +39,21 @@ class LastVerify:
         self._peer.say(message)
 
     def _take(self, message: Message) -> None:
+        self._read(message)
+        with suppress(OSError):  # as on a full disk; this run still knows the finding
+            if self._differences or self._not_compared:
+                replace_file(self._file, json.dumps(message).encode())
+            else:
+                self._file.unlink()
+
+    def _read(self, message: Message) -> None:
         self._differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
         self._unreadable_on = int(message["unreadable_on"])
+
+    def doubts_this_copy(self, history: History) -> bool:
+        """Whether this copy differs from the one that programs have used last, and that one could be read."""
+        other = self._config.other
+        return self._differences > 0 and self._unreadable_on != other and bool(history) and history[-1].node == other
 
     def trouble(self, *, in_sync: bool) -> str:
         """The finding in words; "" if there is none. It has advice only `in_sync`: else verify and swap are refused."""
@@ -42,6 +65,8 @@ class LastVerify:
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which copy is right: --repair and resync overwrite the secondary's"
         )
+        if self._differences:
+            step += ". Until the copies are equal, the secondary is promoted only with --accept stale"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"
             step = (

@@ -90,7 +90,7 @@ class Resync:
         self.running: RunningWork | None = None
         self.last: dict[str, Any] | None = None
         """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""
-        self.last_verify = LastVerify(config, peer)
+        self.last_verify = LastVerify(config, peer, receiver_folder.parent)
         self.failures_for_room = 0
         """How many resyncs in a row have failed on a full disk, since the last order to resync."""
         self._target_progress: PassProgress | None = None

@@ -99,6 +99,8 @@ def _peer_may_serve(agent: Agent) -> bool:
 
 def _why(agent: Agent, status: MirrorStatus) -> str:
     """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
+    if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
+        return "it gets every change, but the last verify found that this copy differs from the primary's"
     is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
         return status.why + _snapshot_text(agent, status.phase)
@@ -117,6 +119,9 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
     if agent.journal.is_untrusted:
         step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
         return "the disk of this copy has failed a read or a write", step
+    if agent.resync.last_verify.doubts_this_copy(agent.core.record.history):
+        step = f"Promote {peer}, and run `farmctl mirror verify {name} --repair` there"
+        return f"the last verify found that this copy differs from that of {peer}", step
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
         return f"programs have worked in {path} without the mirror", step

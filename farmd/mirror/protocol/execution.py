@@ -90,9 +90,10 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
         return refusals.half_synced(state, order)
     if state.is_restored and order.accept < Accept.STALE:
         return refusals.restored(state)
-    if state.settings.by_operator and order.accept < Accept.STALE:
-        return _refusal_by_own_register(state)
-    return None
+    if order.accept >= Accept.STALE:
+        return None
+    refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
+    return refusal or (refusals.differs(state) if order.differs else None)
 
 
 def _refusal_by_own_register(state: MirrorState) -> Refused | None:

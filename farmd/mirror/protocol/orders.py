@@ -31,6 +31,8 @@ class Promote:
     accept: Accept = Accept.NOTHING
     has_snapshot: bool = False
     """This copy is half-synced, but has a snapshot from before the resync. `Accept.STALE` restores that first."""
+    differs: bool = False
+    """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,6 +111,19 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     )
 
 
+def differs(state: MirrorState) -> Refused:
+    """A verify has found differences, and nobody has repaired them."""
+    peer = state.peer_name
+    return Refused(
+        "promote",
+        f"the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
+        "damaged, and this copy may also be stale",
+        f"Promote {peer}, and run `farmctl mirror verify NAME --repair` there; only if it is lost for good, or this "
+        "copy is the right one",
+        Accept.STALE.word,
+    )
+
+
 def blank(state: MirrorState) -> Refused:
     """This copy holds nothing of the mirror yet."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:

@@ -198,7 +198,7 @@ class SimAgent(agent.Agent):
         )
         self.peer.handlers["takes-over"] = self._delay_claim
         self.old_application = OldApplication(self.peer)
-        self.resync.last_verify = LastVerify(self.config, self.peer)
+        self.resync.last_verify = LastVerify(self.config, self.peer, self.folder)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)
         settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0)
         self.core = MirrorCore(settings, host.record.read(), lambda: host.world.random.getrandbits(63) + 1)
