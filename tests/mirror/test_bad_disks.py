@@ -14,6 +14,7 @@ import pytest
 
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.covers import BACKING
+from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.node.nodejournal import UNTRUSTED
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
@@ -218,3 +219,30 @@ def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(ch
         two.ctl("start")
         one.wait_in_sync(40)
         equal(nodes, one)
+
+
+@pytest.mark.parametrize("damaged", ["folder/table", "folder"])
+def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(damaged: str) -> None:
+    """Opening by handle answers ESTALE for both."""
+    with TwoNodes("ebi", second="ext4") as nodes:
+        one, two = nodes.nodes
+        (one.wal / "folder").mkdir()
+        write(one.wal / "folder/table", bytes(2 << 20))
+        begin(nodes)
+        one.ctl("demote")  # Its checkpoint empties the log.
+        two.ctl("stop")
+        one.ctl("promote")
+        with scoped(os.open(one.wal / "folder/table", os.O_WRONLY | os.O_DSYNC)) as fd:
+            os.write(fd, b"committed")
+        one.ctl("stop")
+        assert one.wal_disk is not None
+        one.wal_disk.unmount()
+        run("debugfs", "-w", "-R", f"set_inode_field /wal/{damaged} extra_isize 999", one.wal_disk.image)
+        one.wal_disk.mount()
+        assert [error for _, error in cover_all(one.state)] == [None, None]
+        one.ctl("start")
+        one.ctl("promote")
+        two.ctl("start")
+        status = one.wait("through", lambda status: status["in_sync"] or "the resync failed" in status["trouble"])
+        assert not status["in_sync"]
+        assert str(one.places["wal"] / damaged) in status["trouble"]

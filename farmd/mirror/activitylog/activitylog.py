@@ -311,6 +311,10 @@ class ActivityLog:
         """Over 3/4 of `Bounds.hot` extents are hot: time for a checkpoint, or for `cool` while the peer is away."""
         return len(self._hot) > self._bounds.hot * 3 // 4
 
+    def named(self) -> tuple[list[Extent], dict[bytes, Place]]:
+        """All extents in the log, and where their files were last seen."""
+        return list(self._last_event), dict(self._last_seen)
+
     def has_little(self, extents: int, blocks: int) -> bool:
         """At most `extents` extents and `blocks` blocks of files differ, and no extent is suspect, WHOLE or NAME."""
         if self._suspect or len(self._fine) > extents:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from farmd.base import handles
@@ -143,8 +143,35 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
             yield extent_of_name(beneath.handle_of(fd, beneath.part_of(root, folder)), name)
 
 
+def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, Place]) -> bool:
+    """Whether an inode that the log names only seems to be gone, because the disk cannot read it.
+
+    By handle the kernel says ESTALE in both cases. By name it tells them apart. So this asks for a file by the name
+    under which it was last seen. The log has no names of directories: if one seems gone, this opens all directories.
+    """
+    files, folders = set[bytes](), set[bytes]()
+    for extent in extents:
+        if extent.kind is ExtentKind.NAME:
+            folders.add(extent.parent_and_name[0])
+        else:
+            (folders if extent.kind is ExtentKind.NAMES else files).add(extent.handle)
+    try:
+        for parent, name in (last_seen[each] for each in files & last_seen.keys() if _stat(root, each) is None):
+            folders.add(parent)
+            with (
+                beneath.UnlessGone(errno.ESTALE),
+                handles.scoped(beneath.open_by_handle(root, parent, os.O_PATH)) as fd,
+            ):
+                os.stat(name, dir_fd=fd, follow_symlinks=False)
+        if any(_stat(root, each) is None for each in folders):
+            list(_paths_of_inodes(root, (), lambda _: False))
+    except OSError as error:
+        return error.errno != errno.ENAMETOOLONG
+    return False
+
+
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
-    """None if the inode is gone. The kernel also says ESTALE if the disk cannot read the inode."""
+    """None if the inode is gone. The kernel says the same if the disk cannot read it: see `hides_unreadable`."""
     with beneath.UnlessGone(errno.ESTALE):
         return beneath.open_by_handle(root, handle, flags)
     return None

@@ -117,6 +117,11 @@ class LogKeeper:
             blocks, files = self._log.counts()
             return {"dirty_bytes": blocks * BLOCK_BYTES, "dirty_files": files, "dirty_more": self._log.everything}
 
+    def named(self) -> tuple[list[Extent], dict[bytes, Place]]:
+        """See `ActivityLog.named`."""
+        with self._lock:
+            return self._log.named()
+
     def has_little(self, extents: int, blocks: int) -> bool:
         """See `ActivityLog.has_little`."""
         with self._lock:

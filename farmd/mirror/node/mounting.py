@@ -17,7 +17,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, KernelError, reason_and_file
 from farmd.base.handles import scoped
 from farmd.base.lineformat import Message
-from farmd.mirror.activitylog.inodepaths import names_of
+from farmd.mirror.activitylog.inodepaths import hides_unreadable, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.connection.tls import secured
@@ -205,6 +205,8 @@ class Mounting:
     def _send_log(self, order: Message, link: FrameSocket, stream: int) -> LogResyncResult:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
         self._raise_if_ended()
+        if hides_unreadable(self._root, *self._keeper.named()):  # A full comparison names the bad files.
+            raise LogWrong("this node's copy", "a changed file or folder cannot be read", "Everything is compared")
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
         resync = LogResync(self._keeper, self._root, link, rate, freeze_s, self._excluded)

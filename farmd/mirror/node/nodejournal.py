@@ -17,6 +17,7 @@ from pathlib import Path
 
 from farmd.base.durable import sync_folder
 from farmd.mirror.activitylog.extents import Bitmap
+from farmd.mirror.activitylog.inodepaths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
@@ -195,7 +196,10 @@ class NodeJournal:
 
     def paths_that_differ(self, root: int) -> int:
         """Return a file in memory with the paths at which this copy may differ. The caller closes the descriptor."""
-        return as_memory_file(differences_by_path(root, self._bitmap() or Bitmap(everything=True)))
+        bitmap = self._bitmap()
+        if bitmap is None or hides_unreadable(root, bitmap.marks, bitmap.last_seen):
+            bitmap = Bitmap(everything=True)
+        return as_memory_file(differences_by_path(root, bitmap))
 
 
 def as_memory_file(meta: Meta) -> int:
