@@ -95,12 +95,15 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
         one.ctl("start")
         status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"], 20)
         assert "mirror.mounted-again" in {event["type"] for event in status["events"]}
+        nodes.two.wait("asking, too", lambda status: "Promote node 1 to keep what they wrote" in status["why"], 20)
 
         nodes.nodes[chosen].ctl("promote")
         equal(nodes)
+        assert any("this discards" in event["text"] for event in nodes.two.status()["events"]) == bool(chosen)
         assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]
         nodes.nodes[chosen].ctl("demote")
-        one.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+        for node in nodes.nodes:
+            node.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
 
 
 def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path) -> None:

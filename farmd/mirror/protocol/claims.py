@@ -229,7 +229,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **skipped)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
     state.tally_goal = None  # It belongs to an earlier mount. The new mount numbers its DisksSynced from 1.
-    state.earlier_hello = None
+    state.earlier_hello, state.is_touched = None, False
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())
     state.publish(MirrorEventType.PRIMARY, "this node is primary", generation=str(claim.new), cause=str(cause))

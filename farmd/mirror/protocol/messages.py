@@ -50,6 +50,8 @@ class Hello:
     """See `tally`. None: the node runs a release that keeps no tally."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until it answers."""
+    touched: bool = False
+    """Programs may have changed the node's copy without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
         """Whether this node's tally is far behind that of `other`: it was restored from a snapshot, or it is new."""
@@ -184,4 +186,5 @@ _READERS: dict[str, Any] = {
     "full": _bool,
     "tally": _tally,
     "hangs": _bool,
+    "touched": _bool,
 }

@@ -81,6 +81,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     text = f"bringing {state.peer_name} up to date"
     if theirs.consistent and theirs.is_restored(mine):
         text += ": it was restored to an earlier moment, so everything is compared"
+    elif theirs.touched:
+        text += ": this discards what programs may have written there without the mirror"
     state.publish(MirrorEventType.RESYNC_STARTED, text, plan=str(plan))
 
 

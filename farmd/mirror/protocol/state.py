@@ -159,6 +159,8 @@ class MirrorState:
     """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
     disk_hangs: bool = False
     """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
+    is_touched: bool = False
+    """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
     """This node knows of no writes that it has missed.
 
@@ -273,6 +275,7 @@ class MirrorState:
             full=self.is_full,
             tally=record.tally,
             hangs=self.disk_hangs,
+            touched=self.is_touched,
         )
 
     def flush(self) -> None:

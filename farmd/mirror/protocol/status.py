@@ -103,6 +103,11 @@ def _whom_to_promote(state: MirrorState) -> str:
     if theirs.hangs:
         return f"the disk of {peer} hangs: mend it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
+    if is_equal and theirs.touched:
+        return (
+            f"programs may have worked in the copy of {peer} without the mirror. Promote {peer} to keep what they "
+            "wrote, or this node to discard it"
+        )
     return "promote either node" if is_equal else "promote this node"
 
 

@@ -63,6 +63,7 @@ def on_flushed(state: MirrorState) -> None:
     )
     state.out.append(ClearActivityLog())
     state.log_usable, state.missed_no_writes, state.disk_failed = True, True, False
+    state.is_touched = False
     state.send(Consistent(done.generation))
     if state.phase is MirrorPhase.TARGET:
         state.phase = MirrorPhase.SECONDARY
@@ -115,6 +116,7 @@ def on_touched(state: MirrorState, path: str) -> None:
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)
+    state.is_touched = True
     if state.is_primary:
         claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
     elif state.phase is MirrorPhase.SECONDARY:
