@@ -41,8 +41,12 @@ void todo_free(struct todo *todo)
 
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name)
 {
-	return run_fail(&target->run, code, "%s %s%s%s failed: %s", doing, folder, *folder && *name ? "/" : "",
-			*folder || *name ? name : "the replicated directory", strerror(code));
+	const int shown = 100; // bytes of the folder, and of the name: the reason must fit into the text, too
+	const char *cut = strlen(folder) > (size_t)shown ? "..." : "";
+
+	return run_fail(&target->run, code, "%s %.*s%s%s%.*s%s failed: %s", doing, shown, folder, cut,
+			*folder && *name ? "/" : "", shown, *folder || *name ? name : "the replicated directory",
+			strlen(name) > (size_t)shown ? "..." : "", strerror(code));
 }
 
 int must_list(struct target *target, const char *folder)

@@ -320,6 +320,20 @@ def test_a_mount_below_the_target_is_named_and_not_entered(pair: tuple[Path, Pat
     assert (target / "other").read_text() == "other"
 
 
+def test_a_mount_in_a_tree_that_must_go_is_not_entered_and_the_way_out_is_named(pair: tuple[Path, Path]) -> None:
+    place = pair[1] / "old/mnt"
+    place.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(place)], check=True)
+    try:
+        (place / "inner").touch()
+        with pytest.raises(FarmError, match=r"deleting old failed: .*\. Unmount what is mounted at or below that path"):
+            run(*pair)
+        assert (place / "inner").exists()
+    finally:
+        subprocess.run(["umount", "-l", str(place)], check=True)
+    assert run(*pair).complete
+
+
 @pytest.mark.parametrize("end", ["source", "target"])
 def test_attributes_above_the_limit_do_not_fail_the_run(tmp_path: Path, end: str) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "none", str(tmp_path)], check=True)  # ext4 takes no such attributes

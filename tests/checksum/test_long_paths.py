@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.errors import FarmError
 from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode
 from tests.checksum.rig import run
 
@@ -39,3 +40,11 @@ def test_a_hard_link_with_too_long_a_path_is_named(pair: tuple[Path, Path], firs
     outcome = run(*pair, Options(pair[1], mode=mode))
     unreadable = [(one.path, one.error) for one in outcome.findings if one.kind is DifferenceKind.UNREADABLE]
     assert unreadable == [("/".join([*DEEPEST, "far"]).encode(), errno.ENAMETOOLONG)]
+
+
+def test_a_run_that_fails_at_too_long_a_path_names_its_beginning_and_the_way_out(pair: tuple[Path, Path]) -> None:
+    (pair[0].parent / "outside").write_text("x")
+    link_in_the_deepest_directory(pair[0], pair[0].parent / "outside")
+    (pair[0].parent / "outside").unlink()
+    with pytest.raises(FarmError, match=r" d{100}\.\.\./far failed: File name too long\. On the primary, shorten"):
+        run(*pair)

@@ -146,9 +146,13 @@ class Difference:
 
 _HEAD = struct.Struct("=III")
 _PEER_ERRORS = {errno.EPROTO, errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT}
+_UNMOUNT = "Unmount what is mounted at or below that path in the secondary's copy (`findmnt`), then run it again"
 _NEXT_STEPS = {
     errno.ENOSPC: "Free space there, then run it again: what was copied is kept",
     errno.EDQUOT: "Raise the quota, then run it again: what was copied is kept",
+    errno.EBUSY: _UNMOUNT,
+    errno.EXDEV: _UNMOUNT,
+    errno.ENAMETOOLONG: "On the primary, shorten that path to less than 32 KiB, or remove it. Then run it again",
     errno.ECANCELED: "Run it again: what was copied is kept",
     errno.EPROTO: "None of the invalid data was used; see that both nodes run the same farmd, then run it again",
 }
