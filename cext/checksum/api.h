@@ -76,7 +76,8 @@ struct checksum_progress {
 };
 
 struct checksum_error {
-	int code; // errno, or EPROTO when the peer broke the protocol
+	int code;     // errno, or EPROTO when the peer broke the protocol
+	int is_peers; // the peer has failed, and has sent this error
 	char text[512];
 };
 

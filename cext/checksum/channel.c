@@ -240,9 +240,7 @@ static int heard_failure(struct channel *channel, struct frame *frame)
 
 	take_string(&frame->body, text, sizeof(text));
 	__atomic_store_n(&channel->peer_has_failed, 1, __ATOMIC_RELAXED);
-	// By these words farmd/mirror/node/secondary.py tells the peer's errors from its own.
-	return run_fail(channel->run, code < 4096 && !frame->body.bad ? (int)code : EPROTO, "the peer has stopped: %s",
-			text);
+	return run_fail_by_peer(channel->run, code < 4096 && !frame->body.bad ? (int)code : EPROTO, text);
 }
 
 int channel_receive(struct channel *channel, struct frame *frame)

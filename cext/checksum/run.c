@@ -50,6 +50,19 @@ int run_fail(struct run *run, int code, const char *format, ...)
 	return -1;
 }
 
+int run_fail_by_peer(struct run *run, int code, const char *text)
+{
+	HOLD_LOCK(&run->lock);
+	if (!run->failed) {
+		run->error->code = code;
+		run->error->is_peers = 1;
+		// An agent of an older release tells the peer's errors by these words.
+		snprintf(run->error->text, sizeof(run->error->text), "the peer has stopped: %s", text);
+	}
+	__atomic_store_n(&run->failed, 1, __ATOMIC_RELEASE);
+	return -1;
+}
+
 int run_failed(const struct run *run)
 {
 	return __atomic_load_n(&run->failed, __ATOMIC_ACQUIRE);

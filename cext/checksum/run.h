@@ -48,6 +48,8 @@ void run_open(struct run *run, const struct checksum_options *options, struct ch
 void run_close(struct run *run);
 // Ends the run with this error, unless it has failed already. Always returns -1.
 int run_fail(struct run *run, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
+// As run_fail(), for an error that the peer has sent.
+int run_fail_by_peer(struct run *run, int code, const char *text);
 int run_failed(const struct run *run);
 // Whether the run has failed, or the caller wants it to end.
 int run_stopping(struct run *run);

@@ -374,7 +374,7 @@ int checksum_run_source(const struct checksum_options *options, struct checksum_
 	unsigned int threads = options->threads ? options->threads : 1;
 
 	if (!source) {
-		*error = (struct checksum_error){ENOMEM, "out of memory"};
+		*error = (struct checksum_error){.code = ENOMEM, .text = "out of memory"};
 		return -1;
 	}
 	run_open(&source->run, options, progress, error);

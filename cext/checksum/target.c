@@ -392,7 +392,7 @@ int checksum_run_target(const struct checksum_options *options, struct checksum_
 	struct digest theirs[2];
 
 	if (!target) {
-		*error = (struct checksum_error){ENOMEM, "out of memory"};
+		*error = (struct checksum_error){.code = ENOMEM, .text = "out of memory"};
 		return -1;
 	}
 	run_open(&target->run, options, progress, error);

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError, PeerError
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
+from farmd.mirror.resync.checksum import ChecksumRun, Options, OtherEndFailed, PassMode
 from tests.checksum.rig import LONG, disk, proxied, run, run_over
 from tests.checksum.trees import Maker, differences
 
@@ -152,8 +152,9 @@ def test_the_reason_follows_frames_that_still_wait(pair: tuple[Path, Path]) -> N
     ours, theirs = socket.socketpair()
 
     def give() -> None:
-        with pytest.raises(FarmError, match="the comparison was cancelled"):
+        with pytest.raises(FarmError, match="the comparison was cancelled") as own:
             giving.source(theirs.fileno(), theirs.fileno())
+        assert not isinstance(own.value, OtherEndFailed)
 
     def stop() -> None:
         while not giving.progress().files_seen:
@@ -164,7 +165,7 @@ def test_the_reason_follows_frames_that_still_wait(pair: tuple[Path, Path]) -> N
     with ours, theirs:
         for thread in threads:
             thread.start()
-        with pytest.raises(FarmError, match="the peer has stopped: the comparison was cancelled"):
+        with pytest.raises(OtherEndFailed, match="the peer has stopped: the comparison was cancelled"):
             taking.target(ours.fileno(), ours.fileno())
         for thread in threads:
             thread.join()

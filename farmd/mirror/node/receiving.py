@@ -36,7 +36,7 @@ from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
 from farmd.mirror.datapath.native import pause_received, written_pieces
 from farmd.mirror.node.background import Background
-from farmd.mirror.resync.checksum import Options, PassMode, Reads
+from farmd.mirror.resync.checksum import Options, OtherEndFailed, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.logtarget import LogResyncTarget
@@ -113,7 +113,7 @@ class Receiving:
                 self._send({"type": "found", "token": order["token"], "findings": found})
             return passed | {"progress": asdict(counters), "more": checksum_pass.more}
         except (FarmError, OSError) as error:
-            return passed | {"error": reason_and_file(error)}
+            return passed | {"error": reason_and_file(error), "is_primarys": isinstance(error, OtherEndFailed)}
         finally:
             done.set()
             teller.join()

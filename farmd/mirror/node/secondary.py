@@ -48,8 +48,6 @@ from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
-_PRIMARYS_WORDS = "the peer has stopped: "
-"""In the error of a pass, the primary's own error follows these words (`cext/checksum/channel.c`)."""
 
 
 class SecondarySide:
@@ -386,7 +384,7 @@ class SecondarySide:
 
 def _own_error(answer: Message) -> str:
     """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
-    return str(answer.get("error", "")).partition(_PRIMARYS_WORDS)[0]
+    return "" if answer.get("is_primarys") else str(answer.get("error", ""))
 
 
 def _setting(shape: Message, name: str) -> str:

@@ -144,6 +144,10 @@ class Difference:
     error: int
 
 
+class OtherEndFailed(PeerError):
+    """The other end of a run has failed, and has sent why. That says nothing about this end's disk."""
+
+
 _HEAD = struct.Struct("=III")
 _PEER_ERRORS = {errno.EPROTO, errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT}
 _UNMOUNT = "Unmount what is mounted at or below that path in the secondary's copy (`findmnt`), then run it again"
@@ -233,10 +237,13 @@ class ChecksumRun:
         finally:
             os.close(root)
         if failed:
-            raise _error(options.name or str(options.root), int(failure.code), os.fsdecode(ffi.string(failure.text)))
+            raise _error(options.name or str(options.root), failure)
         return self.progress()
 
 
-def _error(subject: str, code: int, text: str) -> FarmError:
+def _error(subject: str, failure: Any) -> FarmError:
+    code, text = int(failure.code), os.fsdecode(ffi.string(failure.text))
     step = _NEXT_STEPS.get(code, "Mend that, then run it again: what was copied is kept")
+    if failure.is_peers:
+        return OtherEndFailed(subject, text, step)
     return (PeerError if code in _PEER_ERRORS else FarmError)(subject, text, step)
