@@ -7,7 +7,9 @@ The tests share one cluster, which gets one third vote after the other, as a per
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
+import os
 import signal
 import subprocess
 import time
@@ -16,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.handles import scoped
 from farmd.cli.errors import ExitCode
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -56,6 +59,8 @@ ExecStart=mount --mkdir {device} /mnt/shared
 [Install]
 WantedBy=multi-user.target
 """
+
+FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 
 Harm = Callable[[Lab, str], contextlib.AbstractContextManager[None]]
 
@@ -156,6 +161,18 @@ def without_cable(lab: Lab, node: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def with_frozen_disk(lab: Lab, node: str) -> Iterator[None]:
+    """Its only file system takes no changes, and reports no error."""
+    with scoped(os.open(lab.server(node).path("/srv"), os.O_RDONLY)) as fd:
+        assert os.fstat(fd).st_dev != Path("/srv").stat().st_dev
+        fcntl.ioctl(fd, FIFREEZE, 0)
+        try:
+            yield
+        finally:
+            fcntl.ioctl(fd, FITHAW, 0)
+
+
+@contextlib.contextmanager
 def configured(lab: Lab, line: str) -> Iterator[None]:
     """The module has one more line meanwhile."""
     must(lab, "node1", "sh", "-c", f"sed -i '1i {line}' {MODULE_TOML} && farmctl apply")
@@ -234,6 +251,13 @@ def test_with_a_third_vote_the_secondary_takes_over(lab: Lab, tmp_path: Path, vo
     node = choose(lab, vote)
     with counting(lab, tmp_path) as told, harm(lab, node):
         wait_state(lab, other(node), "ALONE (Ready)")
+        go_on(lab, told)
+
+
+def test_the_secondary_takes_over_from_a_primary_whose_disk_hangs(lab: Lab, tmp_path: Path) -> None:
+    node = choose(lab, "witness")
+    with counting(lab, tmp_path) as told, with_frozen_disk(lab, node):
+        wait_state(lab, other(node), "ALONE (Ready)", seconds=300)
         go_on(lab, told)
 
 

@@ -84,6 +84,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
         ({"generation": "0", "consistent": False}, "Run `farmctl module prim db --accept first`"),
         ({"role": "starting"}, ""),
+        ({"disk_hangs": True}, ""),
     ],
 )
 def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], way_out: str) -> None:
