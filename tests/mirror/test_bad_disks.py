@@ -221,8 +221,8 @@ def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(ch
         equal(nodes, one)
 
 
-@pytest.mark.parametrize("damaged", ["folder/table", "folder"])
-def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(damaged: str) -> None:
+@pytest.mark.parametrize(("damaged", "change"), [("folder/table", "write"), ("folder", "write"), ("folder", "unlink")])
+def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(damaged: str, change: str) -> None:
     """Opening by handle answers ESTALE for both."""
     with TwoNodes("ebi", second="ext4") as nodes:
         one, two = nodes.nodes
@@ -232,8 +232,11 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         one.ctl("demote")  # Its checkpoint empties the log.
         two.ctl("stop")
         one.ctl("promote")
-        with scoped(os.open(one.wal / "folder/table", os.O_WRONLY | os.O_DSYNC)) as fd:
-            os.write(fd, b"committed")
+        if change == "unlink":
+            (one.wal / "folder/table").unlink()
+        else:
+            with scoped(os.open(one.wal / "folder/table", os.O_WRONLY | os.O_DSYNC)) as fd:
+                os.write(fd, b"committed")
         one.ctl("stop")
         assert one.wal_disk is not None
         one.wal_disk.unmount()
@@ -245,4 +248,5 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         two.ctl("start")
         status = one.wait("through", lambda status: status["in_sync"] or "the resync failed" in status["trouble"])
         assert not status["in_sync"]
-        assert str(one.places["wal"] / damaged) in status["trouble"]
+        assert "the primary's disk cannot read" in status["trouble"]
+        assert f"the first is {one.places['wal']}" in status["trouble"]

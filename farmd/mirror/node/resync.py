@@ -10,7 +10,6 @@ stream is attached: every later change goes to both nodes.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import os
 import random
@@ -28,6 +27,7 @@ from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.datapath.beneath import DISK_ERRORS
 from farmd.mirror.node.disk import says_no_room
 from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.primary import PrimarySide
@@ -312,8 +312,8 @@ class Resync:
 
 
 def disk_errors(found: list[Difference]) -> list[bytes]:
-    """The paths for which the primary's disk has answered EIO, each once."""
-    return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error == errno.EIO})
+    """The paths for which the primary's disk has answered with an error, each once."""
+    return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error in DISK_ERRORS})
 
 
 def _said_by_peer(cause: str) -> PeerError:

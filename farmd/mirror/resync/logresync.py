@@ -16,6 +16,7 @@ from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXT
 from farmd.mirror.activitylog.inodepaths import InodePaths, Unfindable, extents_of_names, names_of
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.activitylog.ranges import Range
+from farmd.mirror.datapath.beneath import DISK_ERRORS
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Meta, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
@@ -94,7 +95,7 @@ class LogResync:
                     "folders are nested too deeply for a resync from this log",
                     "Everything is compared",
                 ) from error
-            if isinstance(error, OSError) and error.errno == errno.EIO:  # A full comparison names the bad files.
+            if isinstance(error, OSError) and error.errno in DISK_ERRORS:  # A full comparison names the bad files.
                 raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({reason(error)})"
