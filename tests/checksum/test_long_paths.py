@@ -19,9 +19,9 @@ DEEPEST = ["d" * 255] * 128
 """The longest path that fits into PATH_BYTES."""
 
 
-def link_in_the_deepest_directory(root: Path, file: Path) -> None:
+def link_in_the_deepest_directory(root: Path, file: Path, depth: int = len(DEEPEST)) -> None:
     fd = os.open(root, os.O_RDONLY)
-    for name in DEEPEST:
+    for name in DEEPEST[:depth]:
         os.mkdir(name, dir_fd=fd)
         above, fd = fd, os.open(name, os.O_RDONLY, dir_fd=fd)
         os.close(above)

@@ -18,6 +18,7 @@ from farmd.cli.status import unhealthy
 from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.covers import is_covered
+from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk
@@ -205,6 +206,25 @@ def test_a_resync_removes_folders_however_deep_they_are_nested() -> None:
         (pair.mount / "gone").rmdir()
         pair.fail_back()
         assert not (pair.copy / "gone").exists()
+
+
+@pytest.mark.parametrize("depth", [20, 128], ids=["too long to open", "too long to compare"])
+def test_a_resync_that_a_long_path_holds_up_names_it_and_the_way_out(depth: int) -> None:
+    """The data path must search for the name that a file has left."""
+    with TwoNodes("hlp") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        write(one.data / "near", b"x")
+        link_in_the_deepest_directory(one.data, one.data / "near", depth)
+        (one.data / "near").unlink()
+        two.ctl("start")
+        trouble = one.wait("held up", lambda status: "the resync failed" in status["trouble"])["trouble"]
+        assert "d" * 100 in trouble
+        assert "On the primary, shorten that path" in trouble
+        remove_tree(one.data / ("d" * 255))
+        equal(nodes, one)
 
 
 def test_nested_folders_are_walked_and_removed(tmp_path: Path) -> None:

@@ -18,6 +18,8 @@ from farmd.mirror.datapath import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""
+_PATH_MAX = 4096
+"""`open_below` refuses a path of this length, and its error does not name the path."""
 
 
 class Unfindable(Exception):
@@ -191,6 +193,8 @@ def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes
     folders = [b""]
     while folders:
         folder = folders.pop()
+        if len(folder) >= _PATH_MAX:
+            raise OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG), folder)
         with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
             if fd is None:
                 continue

@@ -7,6 +7,7 @@ Orders that need a connection to the peer (`attach`, `resync`) carry its socket.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import socket
 import threading
@@ -172,9 +173,18 @@ class Mounting:
         The data path identifies a file to a new peer by name. The search may take long, so it runs first while
         applications write, and again when changes are frozen.
         """
-        if wanted := self._fs.unknown_names():
-            for path in names_of(self._root, wanted, lambda path: excludes(self._excluded, path))[0]:
-                self._fs.look_up(path)
+        if not (wanted := self._fs.unknown_names()):
+            return
+        try:
+            paths, _ = names_of(self._root, wanted, lambda path: excludes(self._excluded, path))
+        except OSError as error:
+            if error.errno != errno.ENAMETOOLONG:
+                raise
+            shown = os.fsdecode(error.filename or b"")[:200]
+            step = "On the primary, shorten that path to less than 4 KiB, or remove it. The resync is tried again"
+            raise LogWrong(f"{shown}...", "this path is too long to search it for hard links", step) from error
+        for path in paths:
+            self._fs.look_up(path)
 
     def _run_checkpoint(self, keeper: LogKeeper) -> None:
         try:
