@@ -4,10 +4,11 @@
     python -m bench.simulate --seeds 20000 --jobs 2 --mutants
 
 Every seed is a farm of its own (2 to 7 nodes, with or without a witness, both timings) that forms, suffers and must
-heal. Each seed is ridden twice. In `storms` farm.toml stays as it is, and one seed in sixteen runs over the real wire.
-In `reforms` the servers get differing files, and members and voters change. A safety figure means nothing without the
-availability beside it, nor without mutants that are caught: both are printed. The exit code is 0 only if nothing was
-violated, all farms healed and every mutant was caught.
+heal. Each seed is ridden four times. In `storms` farm.toml stays as it is, and one seed in sixteen runs over the real
+wire. In `failing` every command may fail besides. In `reforms` the servers get differing files, and members and voters
+change. In `heirs` engines hand over besides. A safety figure means nothing without the availability beside it, nor
+without mutants that are caught: both are printed. The exit code is 0 only if nothing was violated, all farms healed and
+every mutant was caught.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator
+from enum import StrEnum
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -28,8 +30,9 @@ from typing import Any, TypeVar
 from bench.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
 from bench.report import RESULTS, publish, spread, table
 from farmd.config.farmconfig import Timing
-from tests.sim import reform, reform_mutants
+from tests.sim import failing, heirs, reform, reform_mutants
 from tests.sim.forgotten import (
+    forgotten_by_heirs,
     forgotten_clients,
     forgotten_promise,
     forgotten_roll,
@@ -47,7 +50,12 @@ Result = TypeVar("Result")
 HOUR_NS = 3_600_000_000_000
 MS_NS = 1_000_000
 TIMINGS: dict[str, Timing] = {"100/500": SIM_TIMING, "50/300": SIM_FAST}
-HISTORIES: dict[str, Callable[[int], Outcome]] = {"storms": ride, "reforms": reform.ride}
+HISTORIES: dict[str, Callable[[int], Outcome]] = {
+    "storms": ride,
+    "failing": failing.ride,
+    "reforms": reform.ride,
+    "heirs": heirs.ride,
+}
 _AIMED_AT_REFORMS = {
     reform_mutants.Mutant.NO_DISK: forgotten_roll,
     reform_mutants.Mutant.OLD_LIST: forgotten_voters,
@@ -150,6 +158,34 @@ def hunt_in_reforms(name: str, limit: int) -> Catch:
         return first_catch(name, limit, partial(_tidily, history))
 
 
+def caught_in_heirs(seed: int, mutant: heirs.Mutant) -> str | None:
+    """As `caught`, for a safeguard of the hand-over."""
+    return forgotten_by_heirs(seed) if mutant is heirs.Mutant.NO_PROMISES else heirs.ride(seed).violation
+
+
+def hunt_in_heirs(name: str, limit: int) -> Catch:
+    """As `hunt`, for a safeguard of the hand-over."""
+    mutant = heirs.Mutant[name]
+    gc.disable()
+    with heirs.mutated(mutant):
+        return first_catch(name, limit, partial(_tidily, partial(caught_in_heirs, mutant=mutant)))
+
+
+def hunt_in_failing(name: str, limit: int) -> Catch:
+    """As `hunt`, for a safeguard against commands that fail."""
+    gc.disable()
+    with failing.mutated(failing.Mutant[name]):
+        return first_catch(name, limit, partial(_tidily, lambda seed: failing.ride(seed).violation))
+
+
+HUNTS: dict[type[StrEnum], Callable[[str, int], Catch]] = {
+    Mutant: hunt,
+    failing.Mutant: hunt_in_failing,
+    reform_mutants.Mutant: hunt_in_reforms,
+    heirs.Mutant: hunt_in_heirs,
+}
+
+
 def show(results: dict[str, Any]) -> None:
     """The tables for people."""
     for kind in HISTORIES:
@@ -188,8 +224,9 @@ def main() -> int:
         for kind in HISTORIES:
             results[kind] = storms(kind, options.first, options.seeds, options.jobs, options.minutes * 60)
     if options.mutants:
-        results["mutants"] = hunt_all(Mutant, hunt, options.limit, options.jobs)
-        results["mutants"] |= hunt_all(reform_mutants.Mutant, hunt_in_reforms, options.limit, options.jobs)
+        results["mutants"] = {}
+        for mutants, hunter in HUNTS.items():
+            results["mutants"] |= hunt_all(mutants, hunter, options.limit, options.jobs)
     parts = (*HISTORIES, "takeover", "mutants")
     path = publish(options.name, {name: results[name] for name in parts if name in results})
     show(results)

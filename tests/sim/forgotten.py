@@ -48,6 +48,20 @@ def forgotten_promise(seed: int) -> str | None:
     return None
 
 
+def forgotten_by_heirs(seed: int) -> str | None:
+    """A node is cut off with its lease, and the engines that stand by it hand over. How it went wrong, if so."""
+    world = _formed(seed, 3)
+    away, *others = world.random.sample(sorted(world.nodes), 3)
+    world.network.cut = _between(frozenset({away}), frozenset(others))
+    for name in others:
+        assert world.hand_over(name, world.random.randrange(1, 20) * MS)
+    try:
+        world.run(world.now_ns + SECOND)
+    except AssertionError as problem:
+        return str(problem)
+    return None
+
+
 def forgotten_roll(seed: int) -> str | None:
     """Two of five servers have a farm.toml that lets only them vote, and start again. How it went wrong, if so."""
     world = _formed(seed, 5)

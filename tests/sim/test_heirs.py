@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from bench.simulate import caught_in_heirs
 from tests.sim.calm import formed, status, told, wait
 from tests.sim.heirs import Mutant, mutated, ride
 from tests.sim.world import MS, Farm
@@ -14,9 +17,12 @@ def test_no_bucket_is_served_twice_and_every_farm_heals() -> None:
         assert (outcome.violation, outcome.stuck) == (None, None), seed
 
 
-def test_an_engine_that_goes_on_after_its_last_word_is_noticed() -> None:
-    with mutated(Mutant.EARLY_COPY):
-        assert ride(3).violation is not None
+@pytest.mark.parametrize("mutant", Mutant)
+def test_the_mutant_is_caught(mutant: Mutant) -> None:
+    seed = {Mutant.NO_PROMISES: 0, Mutant.EARLY_COPY: 3}[mutant]
+    with mutated(mutant):
+        assert caught_in_heirs(seed, mutant), f"seed {seed} no longer exposes it: run bench.simulate --mutants"
+    assert caught_in_heirs(seed, mutant) is None, "the protocol as it is survives the same seed"
 
 
 def test_nobody_notices_in_fair_weather() -> None:
