@@ -49,7 +49,8 @@ def nat(ipvs_untracked: bool) -> Finding:
         return warn(
             "nat",
             "IPVS does not track connections here, so a drain, a new weight or a node that comes back cuts them",
-            "Set net.ipv4.vs.conntrack=1 in /etc/sysctl.d, then run `sysctl --system`",
+            "Set net.ipv4.vs.conntrack=1 in /etc/sysctl.d, then run `sysctl --system`. "
+            "The firewall also needs a rule that uses connection tracking, such as `ct state invalid counter`",
         )
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 

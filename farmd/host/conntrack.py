@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lists TCP connections to VIPs that NAT passes on to another address or port (`docker run -p`, nft `redirect`).
 
-No socket of this host has the VIP then. Connections of IPVS are seen only with net.ipv4.vs.conntrack = 1.
+No socket of this host has the VIP then. Connections of IPVS are seen only with net.ipv4.vs.conntrack = 1, and only if
+some firewall rule has switched the tracking on.
 """
 
 from __future__ import annotations
@@ -72,9 +73,11 @@ def ipvs_untracked() -> bool:
     try:
         tracked = Path("/proc/sys/net/ipv4/vs/conntrack").read_text().strip()
         services = Path("/proc/net/ip_vs").read_text()
+        # The setting alone tracks nothing. Once a rule asks for tracking, even the farm's heartbeats have entries.
+        entries = Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text().strip()
     except OSError:
         return False  # IPVS is not loaded.
-    return tracked == "0" and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
+    return "0" in (tracked, entries) and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
 
 
 def _read(vips: set[bytes]) -> Iterator[ClientConnection]:

@@ -5,8 +5,11 @@ from __future__ import annotations
 
 import socket
 import struct
+import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
@@ -14,6 +17,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from tests.lab.conftest import MakeFarm
+from tests.unit.namespaces import Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -30,6 +34,11 @@ REDIRECT = f"""table ip web {{
   chain in {{ type nat hook prerouting priority -100; tcp dport {PORT_BY_ADDRESS} redirect to :9080; }}
   chain out {{ type nat hook output priority -100; tcp dport {PORT_BY_ADDRESS} redirect to :9080; }}
 }}"""
+TO_CONTAINER = f"ip daddr {VIP} tcp dport {PORT_BY_ADDRESS} dnat to 172.17.0.2:9080"
+PUBLISH = f"""table ip web {{
+  chain in {{ type nat hook prerouting priority -100; {TO_CONTAINER}; }}
+  chain out {{ type nat hook output priority -100; {TO_CONTAINER}; }}
+}}"""
 POWER_CUT = f"table ip cut {{ chain out {{ type filter hook output priority 0; tcp dport {PORT_BY_ADDRESS} drop; }}; }}"
 PORT = 33000
 
@@ -43,6 +52,34 @@ def farm(make_farm: MakeFarm) -> Farm:
         netns.start_detached(node.namespace, [sys.executable, "-c", ECHO], log=farm.lab.plan.home(node) / "echo")
         netns.nft(node.namespace, REDIRECT)
     return farm
+
+
+@pytest.fixture
+def containers(make_farm: MakeFarm) -> Iterator[Farm]:
+    """Each node forwards to a network namespace behind a bridge, as `docker run -p` does."""
+    farm = make_farm(clients=1, client_addresses=50)
+    with ExitStack() as stack:
+        for name in NODES:
+            node, container = farm.lab.plan.host(name).namespace, stack.enter_context(Namespace())
+            netns.ip_batch(
+                node,
+                f"""link add docker0 up type bridge
+                address add 172.17.0.1/16 dev docker0
+                link add veth0 up master docker0 type veth peer name eth0 netns {container.id}
+                """.rstrip(" "),
+            )
+            for command in (
+                "link set eth0 up",
+                "address add 172.17.0.2/16 dev eth0",
+                "route add default via 172.17.0.1",
+            ):
+                container.ip(command)
+            echo = stack.enter_context(container.run(subprocess.Popen, [sys.executable, "-c", ECHO]))
+            stack.callback(echo.kill)
+            farm.wait("it listens", lambda there=container: ":9080" in there.shell("ss -ltn"))  # type: ignore[misc]
+            netns.write_sysctls(node, {"net/ipv4/ip_forward": "1"})
+            netns.nft(node, PUBLISH)
+        yield farm
 
 
 def clients_of(farm: Farm, node: str) -> list[str]:
@@ -84,6 +121,22 @@ def test_connections_are_counted_while_no_client_moves(farm: Farm) -> None:
             "it is counted", lambda: farm.connections("node2") == {"node1": 1, "node2": 0, "node3": 0}, seconds=30
         )
     farm.wait("it has ended", lambda: farm.connections("node2")["node1"] == 0, seconds=30)
+
+
+def test_a_drain_keeps_and_counts_connections_to_a_container(containers: Farm) -> None:
+    farm = containers
+    old, new, *_ = clients_of(farm, "node1")
+    with connect(farm, old) as connection:
+        assert answers(connection)
+        drain(farm, "node1")
+        for _ in range(10):
+            time.sleep(0.2)
+            assert answers(connection)
+        with connect(farm, new) as another:
+            assert answers(another)
+            farm.wait("both are counted", lambda: sum(farm.connections("node2").values()) == 2)
+            assert farm.connections("node2")["node1"] == 1
+        assert answers(connection)
 
 
 def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:

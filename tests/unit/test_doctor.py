@@ -28,6 +28,7 @@ from farmd.doctor.facts import (
     XdpProgram,
 )
 from farmd.doctor.finding import Finding, Level, fail, of_error, ok, worst
+from farmd.host import conntrack
 from farmd.model.interfaces import InterfaceFacts
 
 OK, WARN, FAIL = Level.OK, Level.WARN, Level.FAIL
@@ -234,6 +235,40 @@ def test_a_farm_without_ipv4_is_not_asked_about_arp() -> None:
 )
 def test_a_vip_belongs_on_lo_behind_the_filter(on: tuple[str, ...], attached: bool, level: Level, text: str) -> None:
     assert_finding(farm.vip_place(VipFacts(VIP, on, ()), attached), level, text)
+
+
+IPVS_HEAD = """IP Virtual Server version 1.2.1 (size=4096)
+Prot LocalAddress:Port Scheduler Flags
+  -> RemoteAddress:Port Forward Weight ActiveConn InActConn
+"""
+IPVS_SERVICE = IPVS_HEAD + "TCP  0A4D0064:0050 rr\n  -> AC110002:2378      Masq    1      1          0\n"
+
+
+IPVS_FILES = ("proc/net/ip_vs", "proc/sys/net/ipv4/vs/conntrack", "proc/sys/net/netfilter/nf_conntrack_count")
+
+
+@pytest.mark.parametrize(
+    ("contents", "level"),
+    [
+        ((), OK),
+        ((IPVS_HEAD, "0\n", "0\n"), OK),
+        ((IPVS_SERVICE, "1\n", "10\n"), OK),
+        ((IPVS_SERVICE, "0\n", "10\n"), WARN),
+        ((IPVS_SERVICE.replace("TCP", "UDP"), "0\n", "10\n"), WARN),
+        ((IPVS_SERVICE, "1\n", "0\n"), WARN),
+    ],
+    ids=["no IPVS", "no service", "tracked", "TCP untracked", "UDP untracked", "no rule asks for tracking"],
+)
+def test_ipvs_must_track_its_connections(
+    contents: tuple[str, ...], level: Level, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The files are as Linux 6.1 writes them; the kernel of the tests need not have IPVS."""
+    for name, content in zip(IPVS_FILES, contents, strict=False):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(content)
+    monkeypatch.setattr(conntrack, "Path", lambda path: tmp_path / path.lstrip("/"))
+
+    assert_finding(farm.nat(conntrack.ipvs_untracked()), level, "are kept" if level is OK else "IPVS does not track")
 
 
 def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
