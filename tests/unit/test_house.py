@@ -461,10 +461,26 @@ def test_scripts_are_executable_and_stop_at_the_first_error(script: str) -> None
     subprocess.run(["bash", "-n", str(path)], check=True)
 
 
+def _python_calls(path: Path) -> list[list[str]]:
+    """For each place where a file starts Python, the words that follow the interpreter."""
+    if path in NODES:
+        lists = [node.elts for node in NODES[path] if isinstance(node, ast.List | ast.Tuple)]
+        commands = [[ast.unparse(word).strip("'") for word in words] for words in lists]
+        return [words[words.index("sys.executable") + 1 :] for words in commands if "sys.executable" in words]
+    lines = [line for line in path.read_text(errors="replace").splitlines() if not line.lstrip().startswith("#")]
+    return [call.split() for line in lines for call in re.findall(r"(?i)python[\d.]*\}?\"?( +-.*)", line)]
+
+
 def test_processes_of_ours_take_no_code_from_the_current_folder() -> None:
-    """`python -m` looks there first, and farmctl is run as root from anywhere."""
-    calls = re.compile(r'(.{6})"-m",\s*"farmd')
-    found = {_shown(path): calls.findall(path.read_text()) for path in PACKAGE}
-    wrong = [name for name, befores in found.items() if any(before != '"-P", ' for before in befores)]
-    assert sum(map(len, found.values())) >= 3
-    assert wrong == []
+    """`python -m` and `-c` look there first, and farmctl is run as root from anywhere. `-P` or `-I` forbids that."""
+    shipped = (ROOT / "farmd", ROOT / "packaging/bin", ROOT / "packaging/debian")
+    files = [path for path in FILES if any(map(path.is_relative_to, shipped)) and path.suffix != ".md"]
+    calls = [(_shown(path), words) for path in files for words in _python_calls(path)]
+
+    assert [(name, words) for name, words in calls if words[:1] not in (["-P"], ["-I"])] == []
+    assert {name for name, _ in calls} >= {
+        "farmd/host/launch.py",
+        "farmd/modules/commands/safekit",
+        "packaging/bin/farmctl",
+        "packaging/debian/farmd.farm-engine.service",
+    }, "the search finds each kind of call"
