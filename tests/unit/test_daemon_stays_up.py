@@ -75,10 +75,14 @@ def farmd_in(namespace: Namespace, config: Path, program: Sequence[str] = ("-m",
 
 def engine_of(config: Path) -> int | None:
     """The engine that runs with this farm.toml, if one does."""
-    wanted = ["farmd.cluster.engine.process", "--config", str(config)]
+    return process_with("farmd.cluster.engine.process", "--config", str(config))
+
+
+def process_with(*last_words: str) -> int | None:
+    """The process whose command line ends so, if there is one."""
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            if (folder / "cmdline").read_text().split("\0")[-4:-1] == wanted:
+            if (folder / "cmdline").read_text().split("\0")[-len(last_words) - 1 : -1] == list(last_words):
                 return int(folder.name)
     return None
 
@@ -171,6 +175,25 @@ def test_a_server_whose_disk_takes_nothing_serves(tmp_path: Path) -> None:
     with farmd(tmp_path) as client:
         until("it serves", lambda: serves(client))
         assert client.status().warnings
+
+
+@pytest.mark.parametrize("port", [80, 81], ids=["the same file", "another rule"])
+def test_a_reload_does_not_end_a_server_whose_disk_takes_nothing_any_more(tmp_path: Path, port: int) -> None:
+    """A reload starts farmd again, so whatever stops a start would end a server that was well."""
+    config, state = tmp_path / "farm.toml", tmp_path / "state"
+    with farmd(tmp_path) as client:
+        until("it serves", lambda: serves(client))
+        engine, before = engine_of(config), client.status().data["config_hash"]
+        subprocess.run(["mount", "--bind", "--read-only", state, state], check=True)
+        try:
+            config.write_text(config.read_text().replace("port = 80\n", f"port = {port}\n"))
+            client.reload()
+            until("farmd starts again", lambda: process_with("--config", str(config), "--as-ordered") is not None)
+            until("the next one serves", lambda: serves(client))
+            until("the file is in force", lambda: (client.status().data["config_hash"] == before) == (port == 80))
+            assert engine_of(config) == engine
+        finally:
+            subprocess.run(["umount", "--lazy", state], check=True)
 
 
 def test_farmd_goes_on_when_no_process_can_be_started(tmp_path: Path) -> None:
