@@ -28,6 +28,7 @@ from typing import TypeVar
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.client import Client
 from farmd.config.keyring import KeyRing
 from farmd.lab import probe
 from farmd.lab.connections import Connections, Tally
@@ -42,7 +43,8 @@ from tests.lab.builds import ROOT, another_layout, another_program, new_build, u
 from tests.lab.reloads import file_of, wait_in_force
 from tests.lab.served import longest_wait_ms, unserved
 from tests.lab.test_neighbours import known_mac
-from tests.lab.wishes import ADDRESSES, CHOICES, KEY_FILES, NODES, OTHER_MACS, UNAGREED, Wishes
+from tests.lab.wishes import ADDRESSES, CHOICES, KEY_FILES, NODES, OTHER_MACS, PASSWORD_FILE, SOCKETS, UNAGREED, Wishes
+from tests.promises import assert_clean
 
 PATIENCE_S = 90
 UPGRADE = "another build"
@@ -70,6 +72,7 @@ class Administrator:
         self.duties: dict[str, Callable[[], None]] = {
             **{duty: partial(self._choose, wish) for duty, (wish, _) in CHOICES.items()},
             "the virtual MAC": self._new_virtual_mac,
+            "the API's socket": self._move_socket,
             "the hash key": self._new_hash_key,
             "a mistake in farm.toml": self._mistake,
             "a drain": self._drain,
@@ -81,6 +84,8 @@ class Administrator:
         if len(builds) > 1:
             self.duties[UPGRADE] = self._upgrade
         self._write_keys(file_of(farm, "node1", KEY_FILES[0]).read_text())
+        for node in NODES:
+            file_of(farm, node, PASSWORD_FILE).write_text("secret")
         assert farm.lab.exec("node2", ["ip", "address", "add", f"{ADDRESSES[1]}/24", "dev", "eth0"]).returncode == 0
 
     def troubles(self) -> str:
@@ -111,10 +116,26 @@ class Administrator:
         self._farm.wait("client1 knows it", lambda: known_mac(self._farm, "client1", VIP) == self._wishes.virtual_mac)
 
     def _change(self, **values: object) -> None:
+        self._edit(**values)
+        self._reload(is_agreed=not values.keys() <= UNAGREED)
+
+    def _edit(self, **values: object) -> None:
         self._wishes = replace(self._wishes, **values)  # type: ignore[arg-type]
         for node in NODES:
-            file_of(self._farm, node).write_text(self._wishes.written(self._texts[node]))
-        self._reload(is_agreed=not values.keys() <= UNAGREED)
+            with file_of(self._farm, node).open("r+") as file:  # In its place, as a full disk has no other.
+                file.write(self._wishes.written(self._texts[node]))
+                file.truncate()
+
+    def _move_socket(self) -> None:
+        """On one server, and back again: the lab looks for the socket at its first place."""
+        farm, node = self._farm, self._random.choice(self._present())
+        for old, new in (SOCKETS, SOCKETS[::-1]):
+            file_of(farm, node).write_text(replace(self._wishes, socket=new).written(self._texts[node]))
+            Client(file_of(farm, node, old)).reload()
+            there = Client(file_of(farm, node, new))
+            farm.wait(f"{node} answers at {new}", lambda api=there: bool(api.status()), seconds=PATIENCE_S)  # type: ignore[misc]
+            self.look()
+        farm.wait_serving(self._present(), seconds=PATIENCE_S)
 
     def _present(self) -> list[str]:
         return [node for node in NODES if node != self._wishes.absent]
@@ -195,6 +216,9 @@ class Administrator:
             with suppress(OSError), ballast.open("wb", buffering=0) as file:
                 while True:
                     file.write(bytes(1 << 16))
+            for _ in range(2):  # The second change begins with a configuration that no disk has.
+                self._choose("weight")
+                self.look()
             self._restart(self._farm.lab.kill_daemon)
             self._drain()
         finally:
@@ -207,9 +231,7 @@ class Administrator:
         farm.wait(f"{node} has left", lambda: farm.buckets("node1")[node] == 0, seconds=PATIENCE_S)
         self._change(absent=node)
         self.look()
-        self._wishes = replace(self._wishes, absent="")
-        for other in NODES:
-            file_of(farm, other).write_text(self._wishes.written(self._texts[other]))
+        self._edit(absent="")
         for other in NODES:
             if other != node:
                 farm.lab.api(other).reload()
@@ -234,7 +256,8 @@ def judge(since: Tally, seen: Observation, administrator: Administrator) -> None
     """Nobody noticed anything but who was on a server that left, and no SYN was answered twice, else AssertionError."""
     ended = Counter(since.resets) + Counter(since.closes)
     lost = {node: count for node, count in ended.items() if node not in administrator.left}
-    assert (lost, since.strays, seen.clean) == ({}, 0, True), (since, seen)
+    assert_clean(seen)
+    assert (lost, since.strays) == ({}, 0), (since, seen)
 
 
 def watch(duty: str, administrator: Administrator, plan: LabPlan, flows: Sequence[Flow], held: Connections) -> None:
@@ -244,8 +267,12 @@ def watch(duty: str, administrator: Administrator, plan: LabPlan, flows: Sequenc
     administrator.left.clear()
     with Observer(plan, moves=True, other_macs=OTHER_MACS) as observer:
         administrator.look = lambda: neglected.extend(unserved(observer, flows, held, PATIENCE_S))
-        administrator.duties[duty]()
-        administrator.look()
+        try:
+            administrator.duties[duty]()
+            administrator.look()
+        except (AssertionError, FarmError):
+            assert_clean(observer.observation())  # A time-out must not hide two answers.
+            raise
     since, seen = held.tally().since(before), observer.observation()
     print(
         f"{duty}: {time.monotonic() - began_s:.1f} s, {seen.answered} of {seen.syns} SYNs answered, "
@@ -278,6 +305,17 @@ def at_random(seconds: float) -> Agenda:
     return agenda
 
 
+def each_then_at_random(seconds: float) -> Agenda:
+    """Each duty once, in any order and however long that takes; then as `at_random` for the rest of the time."""
+
+    def agenda(duties: Sequence[str], rng: random.Random) -> Iterator[str]:
+        end_s = time.monotonic() + seconds
+        yield from rng.sample(duties, len(duties))
+        yield from at_random(end_s - time.monotonic())(duties, rng)
+
+    return agenda
+
+
 def storm(seed: int, agenda: Agenda, builds: Sequence[Path] = (ROOT,)) -> None:
     """Build a farm, put it under load and do the duties. AssertionError or FarmError if a promise is broken."""
     rng = random.Random(seed)
@@ -302,14 +340,14 @@ def storm(seed: int, agenda: Agenda, builds: Sequence[Path] = (ROOT,)) -> None:
 
 
 def main() -> None:
-    """Until the time is over or a promise is broken."""
+    """Until each duty is done and the time is over, or a promise is broken."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=30)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--duty", action="append", help="do only the duties that are named, once and in that order")
     options = parser.parse_args()
     changes = (another_program, another_layout) if not options.duty or UPGRADE in options.duty else ()
-    agenda: Agenda = (lambda *_: options.duty) if options.duty else at_random(options.minutes * 60)
+    agenda: Agenda = (lambda *_: options.duty) if options.duty else each_then_at_random(options.minutes * 60)
     with TemporaryDirectory() as another:
         builds = (ROOT, *(new_build(Path(another) / change.__name__, change) for change in changes))
         storm(options.seed, agenda, builds)

@@ -15,6 +15,8 @@ ADDRESSES = ("10.77.0.12", "10.77.0.62")
 """node2 has both; farm.toml names one. The lab writes the first."""
 KEY_FILES = ("farm.key", "other.key")
 """Both have the same keys."""
+SOCKETS = ("api.sock", "other.sock")
+PASSWORD_FILE = "mail.password"
 OTHER_MACS = (bytes.fromhex("02fa00000010"), bytes.fromhex("03fa00000010"))
 """Virtual MACs beside the lab's own: for delivery `flood`, and for `multicast`."""
 _DAY_S = 86_400
@@ -43,6 +45,10 @@ class Wishes:
     """Its port; 0: none."""
     health: int = 0
     notify: bool = False
+    login: bool = False
+    third_vote: str = ""
+    names_interface: bool = True
+    socket: str = SOCKETS[0]
     address: str = ADDRESSES[0]
     absent: str = ""
 
@@ -60,6 +66,9 @@ class Wishes:
         text = text.replace(f'key_file = "{KEY_FILES[0]}"', f'key_file = "{self.key_file}"')
         text = text.replace(f'"{ADDRESSES[0]}"', f'"{self.address}"')
         text = text.replace(DELIVERIES["flood"], self._farm_keys())
+        text = text.replace(f'/{SOCKETS[0]}"', f'/{self.socket}"')
+        if not self.names_interface:
+            text = text.replace('interfaces = ["eth0"]\n', "")
         if self.group:
             text = text.replace("port = 80\n", 'port = 80\ngroup = "web"\n') + '\n[[group]]\nname = "web"\n'
         if self.absent:
@@ -74,6 +83,8 @@ class Wishes:
             text += f'virtual_mac = "{self.virtual_mac.hex(":")}"\n'
         if self.gateway:
             text += f'gateway = "{GATEWAY}"\n'
+        if self.third_vote:
+            text += f'third_vote = "{self.third_vote}"\n'
         if voters := [name for name in self.voters if name != self.absent]:
             text += f"voters = {voters}\n".replace("'", '"')
         return text
@@ -88,9 +99,11 @@ class Wishes:
         for table, port in (("metrics", self.metrics), ("health", self.health)):
             if port:
                 text += f'\n[{table}]\nlisten = "127.0.0.1:{port}"\n'
-        if self.notify:
+        if self.notify or self.login:
             text += '\n[notify]\nmail = ["ops@example.com"]\nsmtp = "127.0.0.1:2525"\nsender = "farm@example.com"\n'
             text += 'webhooks = ["http://127.0.0.1:2580/hook"]\n'
+        if self.login:
+            text += f'user = "farm"\npassword_file = "{PASSWORD_FILE}"\n'
         return text
 
 
@@ -114,20 +127,25 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "the metrics": ("metrics", (0, 4805, 4815)),
     "the health URLs": ("health", (0, 4806, 4816)),
     "who is notified": ("notify", _EITHER),
+    "the login for mail": ("login", _EITHER),
+    # Only a farm of two asks the store. This one has to agree on it all the same.
+    "the third vote": ("third_vote", ("", "etcd://127.0.0.1:2379")),
+    "the interfaces": ("names_interface", _EITHER),
 }
 """By duty: the wish that it changes, and the values to choose from."""
-UNAGREED = frozenset({"key_file", "metrics", "health", "notify"})
+UNAGREED = frozenset({"key_file", "metrics", "health", "notify", "login", "names_interface"})
 """Wishes that need no view: each node follows them by itself."""
 LEFT_ALONE = {
     "farm.name": "another name is refused",
     "farm.profile": "only a farm of two has another one; tests/lab/test_reload.py changes it there",
-    "farm.third_vote": "only a farm of two asks it",
     "member.name": "the lab finds a server by its name",
     "member.number": "a server with another number needs a new engine, which resets its connections",
     "member.role": "a node that becomes a witness has to end its connections",
     "vip.on_host": "it is for delivery external, and a change to that resets connections",
-    "notify.user": "the lab has no mail server to log in to",
-    "notify.password_file": "the lab has no mail server to log in to",
-    "node": "it names the server's own interfaces and files, by which the lab finds it; see docs/cluster.md",
+    "node.name": "another server's name is refused",
+    **dict.fromkeys(
+        ("node.attach_mode", "node.engine_socket", "node.pin_dir", "node.state_dir"),
+        "docs/cluster.md lists it among the changes that end connections",
+    ),
 }
-"""Keys and tables of farm.toml that no duty changes, and why."""
+"""Keys of farm.toml that no duty changes, and why."""
