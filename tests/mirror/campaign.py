@@ -62,6 +62,8 @@ class Part:
     tally: Tally = field(init=False)
     kind: str = ""
     failed: str = ""
+    broke_promise: bool = False
+    """It failed because data were lost or damaged."""
     process: subprocess.Popen[str] | None = None
 
     def __post_init__(self) -> None:
@@ -83,7 +85,7 @@ class Part:
             for line in process.stdout:
                 said = json.loads(line)
                 ended = said.get("kind") in ("copies equal", "interrupted")
-                self.failed = said.get("failed", "")
+                self.failed, self.broke_promise = said.get("failed", ""), said.get("broken_promise", False)
                 if "tally" in said:
                     self.tally, self.kind = Tally.of(said["tally"]), said["kind"]
                 tell.put(self)

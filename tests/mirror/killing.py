@@ -25,9 +25,10 @@ from typing import Any
 
 from farmd.base.errors import FarmError, Refused
 from farmd.mirror.datapath.directories import cover_all
-from tests.mirror.nodes import MirrorNode, TwoNodes
+from tests.mirror.nodes import MirrorNode, TwoNodes, equal
 from tests.mirror.power import VolatileDisk
 from tests.mirror.servers import DATABASES, Database, end_at_once
+from tests.promises import BrokenPromise, never
 
 KINDS = {
     "agent": "the primary's agent; the database lives on for a moment",
@@ -48,10 +49,6 @@ _SWAP_EVERY = 8
 _PEER_TIMEOUT_S = 3.0
 _WORK_S = 1.0
 """A turn's kill comes up to this much after each client has committed. Clients also write while the node comes back."""
-
-
-class Lost(Exception):
-    """Commits are missing, or the database is broken, or the copies differ."""
 
 
 @dataclass(slots=True)
@@ -302,8 +299,8 @@ class Killing:
                 wrong.append(f"client {number}: {len(said)} acknowledged, lost {sorted(said - rows)}, gap: {has_gap}")
             else:
                 ledger.unlink()
-        if wrong and len(self._kinds) > 1:
-            raise Lost("; ".join(wrong))
+        if len(self._kinds) > 1:
+            never("; ".join(wrong), "commits are lost")
 
     def _fail_back(self) -> None:
         """The killed node comes back while the application writes."""
@@ -339,7 +336,7 @@ class Killing:
             return
         finally:
             database.crash()
-        assert database.name == "sqlite", "a database has started below its mirror"  # It has no server that could.
+        never(database.name != "sqlite", "a database has started below its mirror")  # SQLite has no server that could.
 
     def _swap(self) -> None:
         """The planned way: the database ends, the other node takes over, the database begins there."""
@@ -364,11 +361,9 @@ class Killing:
         self._stop()
         self._database.start(self._primary.data)
         for number in self._dice.sample(sorted(self._safe), min(20, len(self._safe))):
-            if len(self._database.rows(number)) != self._safe[number]:
-                raise Lost(f"rows of client {number} were there and are not any more")
+            never(self._safe[number] - len(self._database.rows(number)), f"rows of client {number} have vanished")
         self._database.stop()
-        if not self._primary.ctl("verify")["equal"] or self._nodes.differences():
-            raise Lost("the copies differ")
+        equal(self._nodes, self._primary)
 
 
 # ---- one part ----
@@ -382,7 +377,7 @@ def run(
     is_time_over: Callable[[], bool] = lambda: False,
     tell: Callable[[Killing], None] = lambda killing: None,
 ) -> Tally:
-    """A part on a mirror of its own. Raises Lost unless `control`, and keeps what there is then (see `_keep`)."""
+    """A part on a mirror of its own. After a failure it keeps what there is (see `_keep`)."""
     kinds = CONTROL_KINDS if control else tuple(KINDS)
     options = ("--ack", "async") if control else ()
     tag = f"c{os.getpid() % 100_000}"
@@ -401,6 +396,8 @@ def run(
             killing.kind = "interrupted"
         except BaseException as error:
             _keep(killing, nodes, error)
+            killing.kind = "failed"
+            tell(killing)  # The tally of the last turn has the commits that were lost.
             raise
         finally:
             killing.clean()
@@ -429,7 +426,7 @@ def interrupt(number: int, frame: FrameType | None) -> None:
 
 def main() -> int:
     """A JSON object a turn on standard output: {"kind", "tally"}; the last kind is "copies equal" or "interrupted",
-    or it has "failed" and why.
+    or it has "failed" and why, and whether that is a "broken_promise".
     """
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--database", choices=list(DATABASES), required=True)
@@ -454,7 +451,7 @@ def main() -> int:
         run(arguments.database, arguments.kills, arguments.seed, arguments.control, is_time_over, tell)
     except BaseException as error:
         text = "".join(traceback.format_exception(error)[-3:])
-        print(json.dumps(last | {"failed": text}), flush=True)
+        print(json.dumps(last | {"failed": text, "broken_promise": isinstance(error, BrokenPromise)}), flush=True)
         return 1
     return 0
 

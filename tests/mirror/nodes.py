@@ -46,6 +46,8 @@ from tests.promises import never
 
 DEADLINE_S = 60.0
 _FARMCTL = [sys.executable, "-m", "farmd.cli"]
+_UNHEALTHY = 3
+"""farmctl's exit code when `verify` finds something."""
 
 
 class Failed(Exception):
@@ -488,5 +490,9 @@ def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:
         primary = next(node for node in nodes.nodes if node.status()["role"] == "primary")
     for node in (primary, nodes.two if primary is nodes.one else nodes.one):
         node.wait_in_sync()
-    never(not primary.ctl("verify")["equal"], "verify finds that the copies differ")
+    try:
+        primary.ctl("verify")
+    except Failed as error:
+        never(error.code == _UNHEALTHY and error.text, "verify finds that the copies differ")
+        raise
     never(nodes.differences(), "the copies differ")

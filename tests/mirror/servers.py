@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.mirror.test_databases import as_postgres, postgres_programs
+from tests.promises import never
 
 _DEADLINE_S = 120.0
 _ROWS = 20_000
@@ -116,7 +117,7 @@ class Database(ABC):
     def _wait(self, end: float) -> None:
         """A little, while the server starts."""
         assert self._server is not None
-        assert self._server.poll() is None, f"{self.name} ended: {self._log()}"
+        never(self._server.poll() is not None, f"{self.name} ended instead of recovering: {self._log()}")
         assert time.monotonic() < end, f"{self.name} does not answer: {self._log()}"
         time.sleep(0.05)
 
@@ -205,7 +206,8 @@ class Postgres(Database):
     def check(self) -> None:
         balances = [f"(SELECT sum({kind[0]}balance) FROM pgbench_{kind}s)" for kind in ("account", "branche", "teller")]
         delta = "(SELECT coalesce(sum(delta), 0) FROM pgbench_history)"
-        assert len(set(self._sql(f"SELECT {', '.join([*balances, delta])}").strip().split("|"))) == 1
+        sums = self._sql(f"SELECT {', '.join([*balances, delta])}").strip().split("|")
+        never(len(set(sums)) != 1, f"the sums of pgbench differ: {sums}")
 
     def stop(self) -> None:
         assert self._server is not None
@@ -270,7 +272,7 @@ class MariaDb(Database):
 
     def check(self) -> None:
         said = self._sql("CHECK TABLE d.t EXTENDED; CHECK TABLE d.busy EXTENDED")
-        assert said.count("\tOK\n") == 2, said
+        never(said.count("\tOK\n") != 2, f"a table is damaged: {said}")
 
     def _program(self) -> list[str]:
         return ["/usr/bin/mariadb", "--no-defaults", "-u", "root", "-S", f"{self._scratch}/socket", "-N", "-B"]
@@ -313,7 +315,8 @@ class Sqlite(Database):
 
     def check(self) -> None:
         for mode in range(2):
-            assert self._sql(self._path(mode), "PRAGMA integrity_check") == [("ok",)]
+            said = self._sql(self._path(mode), "PRAGMA integrity_check")
+            never(said != [("ok",)], f"the database is damaged: {said}")
 
     def pids(self) -> list[int]:
         return [client.pid for client in self._clients]
@@ -332,6 +335,9 @@ class Sqlite(Database):
         base = sqlite3.connect(path, timeout=60)
         try:
             return base.execute(text).fetchall()
+        except sqlite3.DatabaseError as error:
+            never(error.sqlite_errorname.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")), f"{path} is damaged")
+            raise
         finally:
             base.close()
 

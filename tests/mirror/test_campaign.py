@@ -7,12 +7,15 @@ import math
 import os
 import queue
 import random
+from pathlib import Path
 
 import pytest
 
 from tests.mirror.campaign import Part, parts
 from tests.mirror.killing import KINDS, Tally
+from tests.mirror.nodes import mutated
 from tests.mirror.servers import DATABASES
+from tests.promises import BrokenPromise, never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 
@@ -21,26 +24,43 @@ KILLS = int(os.environ.get("FARMD_MIRROR_KILLS", "2"))
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 
 
-def run(database: str, kills: int, control: bool = False) -> Tally:
-    part = Part(1, database, kills, SEED)
+def run(part: Part, control: bool = False) -> Tally:
     part.run(control, math.inf, queue.Queue())
+    never(part.broke_promise and part.failed, f"seed {SEED}")
     assert not part.failed, f"seed {SEED}: {part.failed}"
-    assert part.tally.kills.total() == kills
+    assert part.tally.kills.total() == part.kills
     return part.tally
 
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_no_acknowledged_commit_is_lost(database: str) -> None:
     least = len(KINDS) if database == "sqlite" else 0
-    tally = run(database, max(KILLS, least))
+    tally = run(Part(1, database, max(KILLS, least), SEED))
     assert len(tally.kills) >= least, f"seed {SEED}: not every kind was met: {tally.kills}"
     assert tally.acknowledged > 0
-    assert (tally.lost, tally.gaps) == (0, 0), f"seed {SEED}: {tally}"
+    never(tally.lost or tally.gaps, f"seed {SEED}: {tally} has lost commits or gaps")
 
 
 def test_commits_are_lost_when_fsync_does_not_wait() -> None:
     """Otherwise the test above could not see any loss."""
-    assert run("sqlite", 2, control=True).lost > 0
+    assert run(Part(1, "sqlite", 2, SEED), control=True).lost > 0
+
+
+FORGETS_A_ROW = """
+from tests.mirror.servers import Sqlite
+rows = Sqlite.rows
+Sqlite.rows = lambda self, client: rows(self, client) - {1}
+"""
+
+
+def test_a_lost_commit_is_counted_and_is_a_broken_promise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After any other failure `make mirror` runs the test again, and a second run seldom loses the commit again."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))  # A part that fails keeps its disks there.
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
+    part = Part(1, "sqlite", 1, SEED)
+    with mutated(tmp_path, FORGETS_A_ROW), pytest.raises(BrokenPromise, match="commits are lost"):
+        run(part)
+    assert part.tally.lost > 0
 
 
 def test_the_kills_are_shared_out_and_each_database_gets_its_part() -> None:

@@ -75,7 +75,7 @@ def test_pjdfstest_finds_no_difference_to_a_plain_directory(tmp_path: Path) -> N
         checks = 0
         for script in scripts:
             passed = run_pjdfstest(script, nodes.one.data)
-            assert all(passed) or passed == run_pjdfstest(script, Path(plain)), script
+            never(not all(passed) and passed != run_pjdfstest(script, Path(plain)), f"{script} finds a difference")
             checks += sum(passed)
         assert checks > 1900
         equal(nodes)
