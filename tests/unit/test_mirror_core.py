@@ -743,6 +743,15 @@ def test_the_operators_register_moves_for_a_lost_peer_and_for_orders_only() -> N
     assert own_register_after(Register(G2, ONE, 2), G1, TWO).generation == G2
 
 
+def test_the_operators_register_forgets_a_promotion_that_a_crash_cut_off() -> None:
+    """Else the node is refused as stale at the next failover, although it was in sync."""
+    never_begun = Generation(G2.epoch, G2.tag + 1)
+    register = own_register_after(Register(never_begun, TWO, 2), G2, TWO)
+
+    assert register == Register(G2, TWO, 3)
+    assert own_register_after(register, G2, TWO) == register
+
+
 def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
     node = _synced()
 

@@ -96,10 +96,14 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
 
 
 def own_register_after(register: Register, generation: Generation, node: NodeId) -> Register:
-    """With the operator's arbiter: the node's register after its copy got `generation`, or was given up (BLANK)."""
+    """With the operator's arbiter: the node's register after its copy got `generation`, or was given up (BLANK).
+
+    The register may name another generation of the same epoch: 1. it granted a promotion, and the node crashed before
+    it began that generation; 2. the peer was promoted instead, and has brought this copy up to date.
+    """
     if generation == BLANK != register.generation:
         return Register(moves=register.moves + 1)
-    if generation.epoch > register.generation.epoch:
+    if generation.epoch >= register.generation.epoch and generation != register.generation:
         return Register(generation, node, register.moves + 1)
     return register
 
