@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
-from farmd.mirror.protocol.generation import History, Relation
+from farmd.mirror.protocol.generation import BLANK, History, Relation
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
@@ -69,25 +69,52 @@ def _why(state: MirrorState) -> str:
     if state.phase is MirrorPhase.TARGET:
         return f"{peer} is bringing this copy up to date"
     if state.record.half_synced:
-        if state.peer_hello is not None and state.peer_hello.primary:
-            return f"{state.why_half_synced}; see the status of {peer}, which is primary"
-        if state.session is None:
-            return f"{state.why_half_synced}; {peer} is not connected: start it, unless it runs"
-        if state.has_stale_peer:
-            return f"{state.why_half_synced}. {half_synced(state, Promote()).next_step}"
-        return f"{state.why_half_synced}; promote {peer}"
+        return _why_half_synced(state)
     if not state.record.consistent:
-        return "this copy holds nothing of the mirror yet"
+        return f"this copy holds nothing of the mirror yet; {_how_to_fill(state)}"
     if state.session is None and (state.newer_peer or state.is_restored):
         return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs"
     if state.session is None:
-        return f"not known: {peer} is not connected; this copy is consistent, but may be old"
+        return (
+            f"not known: {peer} is not connected; this copy is consistent, but may be old. Start {peer}, unless it "
+            "runs. Only if it is down and stays down, promote this node"
+        )
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
     if state.is_restored:
         refusal = restored(state)
         return f"{refusal.cause}. {refusal.next_step}"
     return f"nobody is primary; {_whom_to_promote(state)}"
+
+
+def _why_half_synced(state: MirrorState) -> str:
+    why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
+    if theirs is None:
+        return f"{why}; {peer} is not connected: start it, unless it runs"
+    if theirs.primary:
+        return f"{why}; see the status of {peer}, which is primary"
+    if not theirs.consistent and state.newer_peer:
+        return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
+    if not theirs.consistent:
+        kept = " (its status says whether it has kept an earlier one)" * (theirs.generation != BLANK)
+        return (
+            f"{why}; {peer} has no consistent copy either{kept}. To go on with the files here, which may be a mixture "
+            "of old and new, promote this node with --accept inconsistent"
+        )
+    if state.has_stale_peer:
+        return f"{why}. {half_synced(state, Promote()).next_step}"
+    return f"{why}; promote {peer}"
+
+
+def _how_to_fill(state: MirrorState) -> str:
+    """The next step for a blank copy."""
+    peer, theirs = state.peer_name, state.peer_hello
+    first = "promote the node with the right files with --accept first"
+    if theirs is None:
+        return f"{peer} is not connected: start it, unless it runs. If the mirror is new, {first}"
+    if theirs.generation == BLANK:
+        return f"nor does that of {peer}: {first}"
+    return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 
 def _whom_to_promote(state: MirrorState) -> str:
@@ -108,7 +135,10 @@ def _whom_to_promote(state: MirrorState) -> str:
             f"programs may have worked in the copy of {peer} without the mirror. Promote {peer} to keep what they "
             "wrote, or this node to discard it"
         )
-    return "promote either node" if is_equal else "promote this node"
+    # An open claim may have been granted. Then the arbiter denies the claim of the other node.
+    if not is_equal or state.record.claim is not None:
+        return "promote this node"
+    return f"promote {peer}" if theirs.claiming else "promote either node"
 
 
 def _why_primary(state: MirrorState) -> str:
