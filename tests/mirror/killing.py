@@ -40,11 +40,13 @@ KINDS = {
     "power": "the cable is pulled, then as `processes`, and all unsynced writes are gone",
     "blackout": "as `power` on both nodes at once, of which the secondary comes back alone",
     "sick": "the primary's disk fails some writes, and a moment later its power fails",
+    "sick copy": "the secondary's disk fails the writes of rows for a while; when it is in sync again, as `blackout`",
     "disk": "the primary's disk dies whole; the database lives on until the secondary has taken over",
     "boot": "as `power`; when the server is back its database starts by itself, before the mirror",
     "umount": "somebody unmounts the directories of both nodes, and spoils the secondary's copy; then as `processes`",
 }
 CONTROL_KINDS = ("cable",)
+_BLACKOUTS = ("blackout", "sick copy")
 _SWAP_EVERY = 8
 _PEER_TIMEOUT_S = 3.0
 _WORK_S = 1.0
@@ -191,7 +193,7 @@ class Killing:
         for client in self._clients:
             client.wait(60)
         self._clients.clear()
-        if kind == "blackout":
+        if kind in _BLACKOUTS:
             self._other.power_on()
             self._other.start()
 
@@ -209,7 +211,9 @@ class Killing:
         """All of the primary; all at once: who is left for a moment hangs on the others, and a primary that is left for
         long goes on alone.
         """
-        has_power = kind not in ("power", "blackout", "sick", "disk", "boot")
+        has_power = kind not in ("power", "sick", "disk", "boot", *_BLACKOUTS)
+        if kind == "sick copy":
+            self._fail_copys_disk()
         if kind in ("sick", "disk"):
             self._fail_disk(kind)
         elif kind == "umount":
@@ -227,7 +231,7 @@ class Killing:
         self._database.crash()
         if not has_power:
             self._primary.lose_power()
-        if kind == "blackout":
+        if kind in _BLACKOUTS:
             self._other.lose_power()
 
     def _fail_disk(self, kind: str) -> None:
@@ -241,6 +245,16 @@ class Killing:
         mark.write_text("0.1")
         time.sleep(self._dice.uniform(0.0, 2 * _WORK_S))
         mark.unlink()
+
+    def _fail_copys_disk(self) -> None:
+        """Linux keeps the pages that it could not write. Only the loss of power afterwards shows what the disk has."""
+        assert self._other.disk is not None
+        mark = self._other.disk.image.with_suffix(".sick")
+        mark.touch()
+        self._primary.wait("told of it", lambda status: not status["in_sync"])
+        time.sleep(self._dice.uniform(0.0, 2 * _WORK_S))
+        mark.unlink()
+        self._primary.wait_in_sync()
 
     def _unmount(self) -> None:
         """The mirror's file system and the cover. Then "junk" is written over what lies below."""

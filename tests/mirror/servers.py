@@ -21,11 +21,14 @@ from pathlib import Path
 from typing import Any
 
 from tests.mirror.test_databases import as_postgres, postgres_programs
+from tests.mirror.volatile import SICK
 from tests.promises import never
 
 _DEADLINE_S = 120.0
 _ROWS = 20_000
 """More than a client commits in its life."""
+_COLUMNS = f"client INTEGER, n INTEGER, words VARCHAR(20) DEFAULT '{SICK.decode()}'"
+"""A sick disk fails the writes that hold these words. So it loses rows, and its file system's journal goes on."""
 
 
 class Database(ABC):
@@ -180,7 +183,7 @@ class Postgres(Database):
         shutil.chown(pg, "postgres", "postgres")
         as_postgres(postgres_programs() / "initdb", "-D", pg, "-A", "trust", "-k", "--no-instructions")
         self.start(folder)
-        self._sql("CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))")
+        self._sql(f"CREATE TABLE t ({_COLUMNS}, PRIMARY KEY (client, n))")
         as_postgres(postgres_programs() / "pgbench", "-h", self._scratch, "postgres", "-i", "-q", "-s", "2")
         self.stop()
 
@@ -247,7 +250,7 @@ class MariaDb(Database):
         options = ["--auth-root-authentication-method=normal", "--skip-test-db"]
         ask([program, "--no-defaults", "--user=root", f"--datadir={folder}/my", *options])
         self.start(folder)
-        self._sql("CREATE DATABASE d; CREATE TABLE d.t (client INT, n INT, PRIMARY KEY (client, n)) ENGINE=InnoDB")
+        self._sql(f"CREATE DATABASE d; CREATE TABLE d.t ({_COLUMNS}, PRIMARY KEY (client, n)) ENGINE=InnoDB")
         self._sql("CREATE TABLE d.busy (id INT PRIMARY KEY, text VARCHAR(900)) ENGINE=InnoDB")
         self.stop()
 
@@ -261,7 +264,7 @@ class MariaDb(Database):
     def client(self, number: int, ledger: Path) -> subprocess.Popen[bytes]:
         busy = "REPLACE INTO busy VALUES ({key}, REPEAT('x', {length}))"
         lines = [
-            f"BEGIN; INSERT INTO t VALUES ({number}, {n});"
+            f"BEGIN; INSERT INTO t (client, n) VALUES ({number}, {n});"
             f"{busy.format(key=n * 7919 % 2000, length=n % 900)}; COMMIT; SELECT {n};"
             for n in range(1, 6_001)
         ]
@@ -296,7 +299,7 @@ class Sqlite(Database):
         for mode in ("delete", "wal"):
             with sqlite3.connect(folder / f"{mode}.db") as base:
                 base.execute(f"PRAGMA journal_mode={mode}")
-                base.execute("CREATE TABLE t (client INTEGER, n INTEGER, PRIMARY KEY (client, n))")
+                base.execute(f"CREATE TABLE t ({_COLUMNS}, PRIMARY KEY (client, n))")
             base.close()
 
     def start(self, folder: Path) -> None:
@@ -367,7 +370,7 @@ class Firebird(Database):
             ["-user", "sysdba", self._scratch / "security3.fdb"],
             "CREATE OR ALTER USER SYSDBA PASSWORD 'masterkey'; COMMIT;",
         )
-        self._isql([], f"CREATE DATABASE '{folder}/fb/t.fdb'; CREATE TABLE t (client INT, n INT); COMMIT;")
+        self._isql([], f"CREATE DATABASE '{folder}/fb/t.fdb'; CREATE TABLE t ({_COLUMNS}); COMMIT;")
 
     def start(self, folder: Path) -> None:
         self._base = f"127.0.0.1/{self._port}:{folder}/fb/t.fdb"
@@ -381,7 +384,8 @@ class Firebird(Database):
 
     def client(self, number: int, ledger: Path) -> subprocess.Popen[bytes]:
         lines = (
-            f"INSERT INTO t VALUES ({number}, {n}); COMMIT; SELECT {n} FROM RDB$DATABASE;" for n in range(1, 5_001)
+            f"INSERT INTO t (client, n) VALUES ({number}, {n}); COMMIT; SELECT {n} FROM RDB$DATABASE;"
+            for n in range(1, 5_001)
         )
         command = ["stdbuf", "-oL", "isql-fb", "-q", "-bail", *self._as_sysdba(), self._base]
         return self._feed(command, "firebird", "SET HEADING OFF;\n" + "\n".join(lines), ledger)

@@ -30,7 +30,7 @@ def main() -> None:
     n = 0
     while True:
         n += 1
-        patiently(base, "INSERT INTO t VALUES (?, ?)", number, n)
+        patiently(base, "INSERT INTO t (client, n) VALUES (?, ?)", number, n)
         print(n, flush=True)
 
 

@@ -7,6 +7,7 @@ import math
 import os
 import queue
 import random
+import shutil
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,7 @@ from tests.promises import BrokenPromise, never
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 
 KILLS = int(os.environ.get("FARMD_MIRROR_KILLS", "2"))
-"""Under each database. SQLite, which recovers fastest, meets every kind of kill at least once."""
+"""Under each database. SQLite and PostgreSQL meet every kind of kill at least once."""
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 
 
@@ -34,7 +35,7 @@ def run(part: Part, control: bool = False) -> Tally:
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_no_acknowledged_commit_is_lost(database: str) -> None:
-    least = len(KINDS) if database == "sqlite" else 0
+    least = len(KINDS) if database in ("sqlite", "postgresql") else 0
     tally = run(Part(1, database, max(KILLS, least), SEED))
     assert len(tally.kills) >= least, f"seed {SEED}: not every kind was met: {tally.kills}"
     assert tally.acknowledged > 0
@@ -47,19 +48,21 @@ def test_commits_are_lost_when_fsync_does_not_wait() -> None:
 
 
 FORGETS_A_ROW = """
-from tests.mirror.servers import Sqlite
-rows = Sqlite.rows
-Sqlite.rows = lambda self, client: rows(self, client) - {1}
+import sys
+if "tests.mirror.killing" in sys.orig_argv:
+    from tests.mirror.servers import Sqlite
+    rows = Sqlite.rows
+    Sqlite.rows = lambda self, client: rows(self, client) - {1}
 """
 
 
 def test_a_lost_commit_is_counted_and_is_a_broken_promise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After any other failure `make mirror` runs the test again, and a second run seldom loses the commit again."""
-    monkeypatch.setenv("TMPDIR", str(tmp_path))  # A part that fails keeps its disks there.
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
     part = Part(1, "sqlite", 1, SEED)
     with mutated(tmp_path, FORGETS_A_ROW), pytest.raises(BrokenPromise, match="commits are lost"):
         run(part)
+    shutil.rmtree(part.failed.rpartition("kept in ")[2].strip())
     assert part.tally.lost > 0
 
 

@@ -31,7 +31,7 @@ SECTOR = 512
 CACHE_BYTES = 64 << 20
 SICK = b"this sector is bad"
 """While there is a file beside IMAGE that is called IMAGE.sick, writes of blocks with these words fail. If there is a
-number in it, that part of all other writes fails, too."""
+number in it, that part of all writes fails instead."""
 READY = "ready"
 """What is printed once it is mounted, and once the power is gone."""
 GONE = "gone"
@@ -65,7 +65,8 @@ class Cache:
             raise OSError(errno.EINVAL, "not in whole blocks")
         if self._sick is not None and self._sick.exists():
             with contextlib.suppress(FileNotFoundError):
-                if SICK in bytes(data) or self._dice.random() < float(self._sick.read_text() or 0):
+                share = self._sick.read_text()
+                if self._dice.random() < float(share) if share else SICK in bytes(data):
                     raise OSError(errno.EIO, "a bad sector")
         for at in range(0, len(data), BLOCK):
             self._versions.setdefault((offset + at) // BLOCK, []).append(bytes(data[at : at + BLOCK]))
