@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import errno
 import fcntl
@@ -23,6 +22,8 @@ from tests.mirror.trees import differences
 FOLDERS = [b"", b"sub", b"sub/deep", b"other", b"\xff\xfe raw"]
 NAMES = [b"a", b"b", b"c", b"d e", b"new\nline", b"\x80\x81", b"n" * 255, b"sub", b"deep", b"other", b"\xff\xfe raw"]
 USERS = [(0, 0), (1000, 1000), (1001, 100)]
+DEVICES = [(1, 3), (0, 0), (0, 255), (0, 256), (60, 65_536), (4095, (1 << 20) - 1)]
+"""Major and minor numbers, to the largest. Operations open them, so only /dev/null among them has a driver."""
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 FALLOC_KEEP, FALLOC_PUNCH, FALLOC_ZERO = 1, 2, 16
 MAX_SIZE = 3_000_000
@@ -49,12 +50,19 @@ WILD: dict[str, list[Any]] = {
     "falloc": [3, 1 << 30, -1],
     "rename": [3, 8, 0xFFFFFFFF],
     "xattr": [b"user.", b"nowhere.x", b"user." + b"n" * 250, b"", b"system.posix_acl_access"],
+    "path": [b"n" * 256, b"sub/" + b"n" * 1024, b"n" * 1025, b"n" * 256 + b"/a"],
+    "target": [b"", b"t" * 4096],
+    "value": [4000, 4096, 65536, 65537],
+    "whence": [5, -1],
     "time": [0, -1, -(10**18), 10**18 * 9],
 }
 
 Plan = tuple[str, tuple[Any, ...], tuple[int, int]]
 
 _libc = ctypes.CDLL(None, use_errno=True)
+_libc.fdopendir.restype = _libc.readdir.restype = ctypes.c_void_p
+_libc.telldir.restype = ctypes.c_long
+_NAME_IN_DIRENT = 19
 
 
 def _checked(code: int) -> int:
@@ -67,6 +75,13 @@ def name_fd(fd: int, path: bytes) -> None:
     """Give the open file a name. Not `os.link`: that does not follow the link in /proc, whatever it is told."""
     follow = 0x400
     _checked(_libc.linkat(-100, b"/proc/self/fd/%d" % fd, -100, path, follow))
+
+
+def _next_names(stream: ctypes.c_void_p, most: int = 1 << 30) -> list[bytes]:
+    names: list[bytes] = []
+    while len(names) < most and (entry := _libc.readdir(stream)):
+        names.append(ctypes.string_at(entry + _NAME_IN_DIRENT))
+    return names
 
 
 class Planner:
@@ -86,6 +101,11 @@ class Planner:
     def _argument(self, name: str) -> Any:
         drawn: dict[str, Callable[[], Any]] = {
             "path": lambda: self._path(),
+            "target": lambda: self._random.choice([*NAMES, *NAMES, b"t" * 59, b"t" * 60, b"./" * 2047 + b"a"]),
+            "value": lambda: self._random.choice([0, 1, self._random.randrange(200), 900]),
+            "device": lambda: self._random.choice(DEVICES),
+            "whence": lambda: self._random.choice([os.SEEK_DATA, os.SEEK_HOLE]),
+            "count": lambda: self._random.randrange(12),
             "fd": lambda: self._random.randrange(6),
             "offset": lambda: self._random.choice([0, 1, 4095, 4096, 65536, self._random.randrange(MAX_SIZE)]),
             "size": lambda: self._random.choice([0, 1, 100, 4096, 70_000, self._random.randrange(100_000)]),
@@ -102,7 +122,7 @@ class Planner:
             "acl": lambda: self._random.choice([b"system.posix_acl_access", b"system.posix_acl_default"]),
             "time": lambda: self._random.randrange(10**9, 2 * 10**18),
         }
-        if self._wild and name in WILD and self._random.random() < 0.3:
+        if self._wild and name in WILD and self._random.random() < (0.05 if name == "path" else 0.3):
             return self._random.choice(WILD[name])
         return drawn[name]()
 
@@ -132,28 +152,30 @@ _ARGUMENTS: dict[str, tuple[str, ...]] = {
     "copy": ("fd", "fd", "offset", "offset", "size"),
     "map": ("fd", "offset", "data"),
     "fsync": ("fd",),
-    "seek_data": ("fd", "offset"),
+    "seek": ("fd", "offset", "whence"),
     "mkdir": ("path", "mode", "umask"),
     "rmdir": ("path",),
     "unlink": ("path",),
     "rename": ("path", "path"),
     "rename2": ("path", "path", "rename"),
     "link": ("path", "path"),
-    "symlink": ("path", "path"),
+    "symlink": ("target", "path"),
     "readlink": ("path",),
     "mkfifo": ("path", "mode", "umask"),
-    "mknod": ("path", "mode"),
+    "mknod": ("path", "mode", "device"),
     "chmod": ("path", "mode"),
     "fchmod": ("fd", "mode"),
     "chown": ("path", "id", "id"),
     "utime": ("path", "time", "time"),
-    "setxattr": ("path", "xattr", "size"),
+    "setxattr": ("path", "xattr", "value"),
     "getxattr": ("path", "xattr"),
     "removexattr": ("path", "xattr"),
     "setacl": ("path", "acl", "id"),
     "listxattr": ("path",),
     "stat": ("path",),
     "list": ("path",),
+    "list_again": ("path", "count"),
+    "statfs": ("path",),
     "lock": ("fd",),
 }
 
@@ -256,14 +278,22 @@ class Actor:
     def _fsync(self, slot: int) -> None:
         os.fsync(self._fds[slot])
 
-    def _seek_data(self, slot: int, offset: int) -> int:
-        # Where unwritten blocks count as data depends on what is cached, so only the end is compared.
+    def _seek(self, slot: int, offset: int, whence: int) -> tuple[int, bool]:
+        """Whether zeros count as data depends on what is cached. So this says whether the answer is true."""
         fd = self._fds[slot]
         if not stat.S_ISREG(os.fstat(fd).st_mode):  # a directory's end is a number of the file system's own
-            return 0
-        with contextlib.suppress(OSError):
-            assert os.lseek(fd, offset, os.SEEK_DATA) <= os.lseek(fd, offset, os.SEEK_HOLE) + MAX_SIZE
-        return os.lseek(fd, 0, os.SEEK_END)
+            return 0, True
+        end = os.lseek(fd, 0, os.SEEK_END)
+        try:
+            found = os.lseek(fd, offset, whence)
+        except OSError as error:
+            if (error.errno, whence) != (errno.ENXIO, os.SEEK_DATA) or not 0 <= offset < end:
+                raise
+            found = end  # The rest is a hole.
+        os.seteuid(0)
+        data = Path(f"/proc/self/fd/{fd}").read_bytes()
+        zeros = data[offset:found] if whence == os.SEEK_DATA else data[found : found + 512]
+        return end, 0 <= offset < end and offset <= found <= end and not any(zeros)
 
     def _mkdir(self, path: bytes, mode: int, umask: int) -> None:
         os.umask(umask)
@@ -285,7 +315,7 @@ class Actor:
         os.link(self._at(old), self._at(new), follow_symlinks=False)
 
     def _symlink(self, target: bytes, path: bytes) -> None:
-        os.symlink(os.path.basename(target), self._at(path))
+        os.symlink(target, self._at(path))
 
     def _readlink(self, path: bytes) -> bytes:
         return os.readlink(self._at(path))
@@ -294,8 +324,9 @@ class Actor:
         os.umask(umask)
         os.mkfifo(self._at(path), mode & 0o777)
 
-    def _mknod(self, path: bytes, mode: int) -> None:
-        os.mknod(self._at(path), stat.S_IFCHR | (mode & 0o777), os.makedev(1, 3))
+    def _mknod(self, path: bytes, mode: int, device: tuple[int, int]) -> int:
+        os.mknod(self._at(path), stat.S_IFCHR | (mode & 0o777), os.makedev(*device))
+        return os.lstat(self._at(path)).st_rdev
 
     def _chmod(self, path: bytes, mode: int) -> None:
         os.chmod(self._at(path), mode)
@@ -314,7 +345,7 @@ class Actor:
         return status.st_atime_ns, status.st_mtime_ns
 
     def _setxattr(self, path: bytes, name: bytes, size: int) -> None:
-        os.setxattr(self._at(path), name, b"v" * (size % 200), follow_symlinks=False)
+        os.setxattr(self._at(path), name, random.Random(size).randbytes(size), follow_symlinks=False)
 
     def _getxattr(self, path: bytes, name: bytes) -> bytes:
         return os.getxattr(self._at(path), name, follow_symlinks=False)
@@ -341,6 +372,22 @@ class Actor:
     def _list(self, path: bytes) -> list[bytes]:
         with os.scandir(self._at(path)) as entries:
             return sorted(entry.name + (b"/" if entry.is_dir(follow_symlinks=False) else b"") for entry in entries)
+
+    def _list_again(self, path: bytes, count: int) -> tuple[list[bytes], bool]:
+        """All names, and whether a second reader finds the same rest at the offset of the first after `count` names."""
+        folder, flags = os.path.dirname(self._at(path)), os.O_RDONLY | os.O_DIRECTORY
+        first, second = (ctypes.c_void_p(_libc.fdopendir(os.open(folder, flags))) for _ in range(2))
+        names = _next_names(first, count)
+        _libc.seekdir(second, ctypes.c_long(_libc.telldir(first)))
+        again, rest = _next_names(second), _next_names(first)
+        for stream in (first, second):
+            _libc.closedir(stream)
+        return sorted(names + rest), again == rest
+
+    def _statfs(self, path: bytes) -> tuple[int, ...]:
+        """What does not change while others use the disk."""
+        found = os.statvfs(self._at(path))
+        return found.f_bsize, found.f_frsize, found.f_blocks, found.f_files, found.f_namemax
 
     def _lock(self, slot: int) -> str:
         fd = self._fds[slot]
