@@ -3,14 +3,20 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
+import subprocess
 import threading
 import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from farmd.base.handles import scoped
 from tests.mirror.pair import DEADLINE_S, Pair
 from tests.mirror.trees import differences
 from tests.mirror.writing import until
@@ -85,6 +91,21 @@ def test_who_lists_a_directory_again_does_not_wait_for_the_engine() -> None:
         assert list_all()[1] == {"first", "second"}
 
 
+def test_a_first_listing_brings_the_attributes_along() -> None:
+    """Of as many names as the kernel asks for at first. For the others it asks only if a program uses them meanwhile."""
+    with Pair() as pair:
+        for folder, number in itertools.product(range(20), range(15)):
+            (pair.backing / str(folder)).mkdir(exist_ok=True)
+            (pair.backing / f"{folder}/{number}").write_bytes(bytes(number))
+        before = pair.primary.do("stats")["stats"]["requests"]
+        # As `ls -lR`, which also asks for each file's security label: no listing brings that.
+        sizes = subprocess.check_output(["find", pair.mount, "-type", "f", "-printf", "%s\\n"])
+        requests = pair.primary.do("stats")["stats"]["requests"] - before
+
+        assert sorted(map(int, sizes.split())) == sorted([*range(15)] * 20)
+        assert requests < 150, "each of the 300 files was looked up"
+
+
 def test_who_removes_files_while_reading_their_names_finds_each_name_once() -> None:
     with Pair() as pair:
         names = {f"{number}-{'long' * 20}" for number in range(2000)}
@@ -125,6 +146,63 @@ def _write(path: Path) -> threading.Thread:
     thread = threading.Thread(target=path.write_bytes, args=(b"x",), daemon=True)
     thread.start()
     return thread
+
+
+@contextmanager
+def _stopped_peer(pair: Pair) -> Iterator[ThreadPoolExecutor]:
+    """Threads for operations that may wait. At the end the peer goes on, and so do they."""
+    with ThreadPoolExecutor() as pool:
+        _stop(pair.secondary.process.pid)
+        try:
+            yield pool
+        finally:
+            os.kill(pair.secondary.process.pid, signal.SIGCONT)
+
+
+def _waiting(pair: Pair) -> int:
+    return int(pair.primary.do("stats")["stats"]["waiting"])
+
+
+def test_names_and_attributes_do_not_wait_for_the_peer_but_the_fsync_of_their_directory_does() -> None:
+    with Pair(peer_ms=600_000) as pair, scoped(os.open(pair.mount, os.O_RDONLY)) as directory:
+        pair.join()
+        folder, file, link = (pair.mount / name for name in ("folder", "file", "link"))
+
+        def change() -> None:
+            folder.mkdir()
+            file.touch()
+            file.chmod(0o600)
+            os.setxattr(file, "user.a", b"b")
+            os.link(file, link)
+            file.unlink()
+            folder.rmdir()
+
+        with _stopped_peer(pair) as pool:
+            pool.submit(change).result(DEADLINE_S / 3)
+            sync = pool.submit(os.fsync, directory)
+            until("the fsync waits or returns", lambda: _waiting(pair) > 0 or sync.done())
+            assert not wait([sync], 0.5).done
+            assert list(pair.copy.iterdir()) == []
+        sync.result()
+
+        assert (pair.copy / "link").stat().st_mode == 0o100600
+
+
+def test_who_makes_many_small_files_waits_for_a_slow_peer_instead_of_losing_it() -> None:
+    """Their frames are far too small to reach `lag_bytes`."""
+    most_frames, count = 4096, 6000
+    with Pair(peer_ms=600_000) as pair:
+        pair.join()
+        with _stopped_peer(pair) as pool:
+            making = pool.submit(lambda: [os.mknod(pair.mount / str(number)) for number in range(count)])
+            until("it waits or ends", lambda: _waiting(pair) > 0 or making.done())
+            assert not wait([making], 0.5).done, "goes on, however far the copy is behind"
+            assert pair.primary.do("stats")["stats"]["lag_frames"] > most_frames
+        making.result()
+        pair.await_acks()
+
+        assert len(os.listdir(pair.copy)) == count
+        assert [event for event in pair.primary.events if event["type"] == "lost"] == []
 
 
 def test_reads_go_on_while_changes_are_frozen() -> None:
