@@ -348,7 +348,8 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
     _clear_progress(session)
     result: dict[str, Any] = job["result"]
     if job["state"] == "failed" or job["number"] != number:
-        raise FarmError(f"{what} of {name}", result.get("error", f"another {what} began"), "Try again")
+        cause = result.get("error", f"another {what} began").removeprefix(f"{what}: ")
+        raise FarmError(f"{what} of {name}", cause, "Try again")
     session.tell(f"Mirror{what.capitalize()}", result, findings(what, result))
     return result
 

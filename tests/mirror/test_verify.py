@@ -216,6 +216,34 @@ def test_a_verify_that_loses_the_peer_before_its_first_step_fails(tmp_path: Path
             verify.result(30)
 
 
+SLOW_RECHECK = """
+import asyncio
+from farmd.mirror.node.primary import PrimarySide
+from farmd.mirror.node.comparisons import Comparisons
+recheck, await_acks = Comparisons._recheck, PrimarySide.await_acks
+async def slowly(self, *arguments, **more):
+    PrimarySide.await_acks = lambda self: asyncio.sleep(600)
+    try:
+        return await recheck(self, *arguments, **more)
+    finally:
+        PrimarySide.await_acks = await_acks
+Comparisons._recheck = slowly
+"""
+
+
+def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_do(tmp_path: Path) -> None:
+    with mutated(tmp_path, SLOW_RECHECK), TwoNodes("vsr", freeze_s=2.0) as nodes:
+        one, two = nodes.nodes
+        (one.data / "file").write_bytes(b"right")
+        begin(nodes)
+        (two.data / "file").write_bytes(b"wrong")
+        said = " ".join(one.ctl("verify", code=1)["stderr"].split())
+        assert "verify of m: some names differed" in said
+        assert "comparing them again took over the 2 s for which changes may be frozen" in said
+        assert "do not take the copies for equal. For the next try, let programs write less" in said
+        (one.data / "after").write_bytes(b"thawed")
+
+
 # ---- safeguards taken away ----
 
 
@@ -249,7 +277,7 @@ def false_alarm(nodes: TwoNodes, tries: int = 40, *, may_time_out: bool = False)
             except Failed as error:
                 if error.code == 3:
                     return True
-                if error.code != 7 or not may_time_out:
+                if not (may_time_out and "comparing them again took over" in error.text):
                     raise
     return False
 

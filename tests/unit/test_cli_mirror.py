@@ -40,6 +40,15 @@ def _create(folder: Path, *more: str) -> list[str]:
     return ["mirror", "create", "db", *place, "--listen", "192.0.2.1:7800", "--peer", "192.0.2.2:7800", *more]
 
 
+@pytest.mark.parametrize("more", [(), ("--id", "ab" * 16)], ids=["first node", "second node"])
+def test_create_says_that_the_first_promotion_follows_the_start(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...]
+) -> None:
+    code, out, _ = _farmctl(capsys, *_create(tmp_path, *more))
+    commands = [line.strip() for line in out.splitlines() if line.startswith("  farmctl ")]
+    assert (code, commands[-2:]) == (0, ["farmctl mirror start db", "farmctl mirror promote db --accept first"])
+
+
 def test_what_is_created_is_in_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     words = _create(tmp_path, "--exclude", "*.tmp", "--exclude", "/cache", "--json")
     code, out, _ = _farmctl(capsys, *words)
