@@ -102,6 +102,18 @@ def test_a_file_is_not_longer_than_both_file_systems_may_hold() -> None:
             os.truncate(path, 1 << 44)
 
 
+def test_the_longest_extended_attribute_reaches_the_copy() -> None:
+    """ext4, on which the random operations run, refuses it. A tmpfs takes it, as XFS does."""
+    with Pair(Path("/dev/shm")) as pair:
+        pair.join()
+        name, value = "trusted.".ljust(255, "n"), os.urandom(65_536)
+        (pair.mount / "file").touch()
+        os.setxattr(pair.mount / "file", name, value)
+        pair.await_acks()
+
+        assert [os.getxattr(folder / "file", name) for folder in (pair.mount, pair.copy)] == [value, value]
+
+
 def test_times_of_every_year_that_a_file_system_has_reach_the_copy(pair: Pair) -> None:
     """Nanoseconds since 1970 in 64 bits end in 2262."""
     for second in (-(2**31), -1, 0, 2**33, 14_000_000_000):
