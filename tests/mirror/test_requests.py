@@ -92,7 +92,7 @@ def test_who_lists_a_directory_again_does_not_wait_for_the_engine() -> None:
 
 
 def test_a_first_listing_brings_the_attributes_along() -> None:
-    """Of as many names as the kernel asks for at first. For the others it asks only if a program uses them meanwhile."""
+    """Of the names in its first answer. For later answers the kernel wants them only if a program has used them."""
     with Pair() as pair:
         for folder, number in itertools.product(range(20), range(15)):
             (pair.backing / str(folder)).mkdir(exist_ok=True)
