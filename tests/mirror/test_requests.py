@@ -193,8 +193,13 @@ def test_who_makes_many_small_files_waits_for_a_slow_peer_instead_of_losing_it()
     most_frames, count = 4096, 6000
     with Pair(peer_ms=600_000) as pair:
         pair.join()
+
+        def make() -> None:
+            for number in range(count):
+                (pair.mount / str(number)).write_bytes(b"")
+
         with _stopped_peer(pair) as pool:
-            making = pool.submit(lambda: [os.mknod(pair.mount / str(number)) for number in range(count)])
+            making = pool.submit(make)
             until("it waits or ends", lambda: _waiting(pair) > 0 or making.done())
             assert not wait([making], 0.5).done, "goes on, however far the copy is behind"
             assert pair.primary.do("stats")["stats"]["lag_frames"] > most_frames
