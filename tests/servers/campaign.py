@@ -28,6 +28,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.phrases import counted
 from farmd.cluster.engine.unattended import FAREWELL_S, GRACE_S
 from farmd.lab import netns
 from farmd.lab.farm import Farm, event_ns
@@ -444,8 +445,8 @@ def _ask_the_nodes(lab: Lab) -> None:
                 sys.stderr.write(f"--- {node}: {command}\n{lab.server(node).run(command.split()).stdout}")
 
 
-def _report(turns: list[Turn]) -> None:
-    """What the turns were whose commits have all been looked up."""
+def report(turns: list[Turn], failed_rounds: int) -> None:
+    """What the turns were whose commits have all been looked up. A round that failed may have lost commits."""
     for kind in HARMS:
         pauses = sorted(turn.pause_s for turn in turns if turn.kind == kind)
         if pauses:
@@ -453,7 +454,8 @@ def _report(turns: list[Turn]) -> None:
             said = f"median {middle:.2f}, p99 {high:.2f}, {pauses[0]:.2f} to {pauses[-1]:.2f} s without a commit"
             sys.stdout.write(f"{kind:10} {len(pauses):4} turns: {said}\n")
     moved, commits = sum(turn.now != turn.node for turn in turns), sum(turn.commits for turn in turns)
-    sys.stdout.write(f"{len(turns)} turns, {moved} failovers, {commits} acknowledged commits, 0 lost\n")
+    lost = f"; FAILED: {counted(failed_rounds, 'further round')}, see above" if failed_rounds else ", 0 lost"
+    sys.stdout.write(f"{len(turns)} turns, {moved} failovers, {commits} acknowledged commits{lost}\n")
 
 
 def rounds(lab: Lab, chosen: Sequence[str], minutes: float, *, hurries: bool) -> Iterator[list[Turn]]:
@@ -521,8 +523,9 @@ def main() -> int:
     with ProcessPoolExecutor(arguments.jobs) as pool:
         jobs = [pool.submit(_one_cluster, chosen[job :: arguments.jobs], arguments) for job in range(arguments.jobs)]
         results = [job.result() for job in jobs]
-    _report([turn for turns, _ in results for turn in turns])
-    return 0 if all(is_good for _, is_good in results) else 1
+    failed_rounds = sum(not is_good for _, is_good in results)
+    report([turn for turns, _ in results for turn in turns], failed_rounds)
+    return 1 if failed_rounds else 0
 
 
 if __name__ == "__main__":
