@@ -7,7 +7,7 @@
 #include <linux/types.h>
 
 enum farm_limit {
-	FARM_ABI_VERSION = 5, // raised whenever a pinned map changes its meaning: then a new filter takes fresh maps
+	FARM_ABI_VERSION = 6, // raised whenever a pinned map changes its meaning: then a new filter takes fresh maps
 	FARM_BUCKETS = 4096,
 	FARM_GROUPS = 128,
 	FARM_VIPS = 256,
@@ -280,9 +280,12 @@ struct farm_connections {
 	struct farm_connection slots[FARM_CONNECTIONS];
 };
 
-// The control groups, by id, whose processes may send nothing without a lease. The first 0 ends the list.
+// What the fence (fence.h) knows of this server's programs. Control groups are named by id; 0 is none.
 struct farm_fenced {
-	__u64 cgroups[FARM_FENCED_CGROUPS];
+	__u64 cgroups[FARM_FENCED_CGROUPS]; // these may send nothing without a lease; the first 0 ends the list
+	__u64 daemon;			    // farmd's own; while it is 0, no client on this server is fenced
+	__u64 checks[FARM_GROUPS];	    // by group, that of the scripts that check its application
+	__u8 starts[FARM_GROUPS];	    // by group: its application cannot have buckets yet, so the lease is enough
 };
 
 // What the filter does with a SYN in a bucket of ours if nobody listens on its port any more. Bits.

@@ -8,6 +8,9 @@
 //
 // An application also answers at its server's own address, and opens connections itself. These packets are known by
 // their socket's control group, and leave only while the lease runs.
+//
+// Clients on the server itself reach the VIP through lo, where no XDP filter is. There the fence drops the questions
+// and not the answers: only a question's socket tells a client from a check, which must reach the application always.
 #ifndef FARM_FENCE_H
 #define FARM_FENCE_H
 
@@ -19,6 +22,7 @@ enum fence_constant {
 	CONNECTIONS_MASK = FARM_CONNECTIONS - 1,
 	CONNECTION_PROBES = 4,
 	CGROUP_LEVELS = 16,
+	LOOPBACK = 1, // the index of lo in every network namespace
 };
 
 // The ends of a connection as one number: exact for IPv4, a hash for IPv6.
@@ -97,16 +101,6 @@ __noinline int farm_note_connection(struct xdp_md *ctx)
 	return 0;
 }
 
-// Whether the answer `p`, seen from the client's side, may leave.
-static __always_inline int may_leave(const struct farm_table *t, const struct packet *p)
-{
-	const struct farm_rule *rule = find_rule(t, p->vip, p->protocol, p->vip_port);
-
-	if (!rule->fenced)
-		return 1;
-	return !lease_over() && bucket_state(rule->group, bucket_of(t, p, rule->affinity)) & (FARM_OWN | FARM_HELD);
-}
-
 // Not inline: the verifier then walks this loop once, and not once for each level.
 __noinline int farm_is_fenced_cgroup(__u64 id)
 {
@@ -119,18 +113,36 @@ __noinline int farm_is_fenced_cgroup(__u64 id)
 	return 0;
 }
 
-// Whether the packet's socket belongs to a fenced control group, or to one below it.
-static __always_inline int is_of_fenced_application(struct __sk_buff *skb)
+// Whether the packet's socket belongs to a fenced control group, to the group `also`, or to one below them.
+static __always_inline int is_of_fenced_application(struct __sk_buff *skb, __u64 also)
 {
 	for (int level = 1; level <= CGROUP_LEVELS; level++) {
 		__u64 id = bpf_skb_ancestor_cgroup_id(skb, level);
 
 		if (!id)
 			return 0;
-		if (farm_is_fenced_cgroup(id))
+		if (id == also || farm_is_fenced_cgroup(id))
 			return 1;
 	}
 	return 0;
+}
+
+// Whether `p` may pass: an answer that leaves the server, or (`is_local`) a question from one of its own programs.
+static __always_inline int may_pass(struct __sk_buff *skb, const struct farm_table *t, const struct packet *p,
+				    int is_local)
+{
+	const struct farm_rule *rule = find_rule(t, p->vip, p->protocol, p->vip_port);
+	__u32 group = rule->group & (FARM_GROUPS - 1);
+
+	if (!rule->fenced)
+		return 1;
+	if (!lease_over() && bucket_state(group, bucket_of(t, p, rule->affinity)) & (FARM_OWN | FARM_HELD))
+		return 1;
+	if (!is_local)
+		return 0;
+	if (!lease_over() && farm_fenced.starts[group])
+		return 1;
+	return bpf_skb_cgroup_id(skb) == farm_fenced.daemon || is_of_fenced_application(skb, farm_fenced.checks[group]);
 }
 
 // Attached where packets leave an interface.
@@ -139,6 +151,7 @@ int farm_fence(struct __sk_buff *skb)
 {
 	const struct farm_table *t = active_table();
 	void *end = (void *)(long)skb->data_end;
+	int is_local = skb->ifindex == LOOPBACK;
 	struct packet p = {};
 	struct ipv6hdr *ipv6;
 	struct tcphdr *tcp;
@@ -146,9 +159,9 @@ int farm_fence(struct __sk_buff *skb)
 	__be16 type;
 	void *at;
 
-	if (farm_fenced.cgroups[0] && lease_over() && is_of_fenced_application(skb))
+	if (!is_local && farm_fenced.cgroups[0] && lease_over() && is_of_fenced_application(skb, 0))
 		return TC_ACT_SHOT;
-	if (!t->fenced)
+	if (!t->fenced || (is_local && !farm_fenced.daemon))
 		return TC_ACT_UNSPEC;
 	at = after_ethernet((void *)(long)skb->data, end, &type);
 	ipv4 = at;
@@ -158,20 +171,24 @@ int farm_fence(struct __sk_buff *skb)
 	if (!tcp)
 		return TC_ACT_UNSPEC;
 	if (type == bpf_htons(ETH_P_IP)) {
-		p.vip = find_ipv4_vip(t, ipv4->saddr);
-		p.client = address_of_ipv4(ipv4->daddr);
+		__be32 from = ipv4->saddr, to = ipv4->daddr;
+
+		p.vip = find_ipv4_vip(t, is_local ? to : from);
+		p.client = address_of_ipv4(is_local ? from : to);
 		p.protocol = ipv4->protocol;
 	} else {
+		struct farm_address from = address_of_ipv6(&ipv6->saddr), to = address_of_ipv6(&ipv6->daddr);
+
 		p.ipv6 = 1;
-		p.vip = find_ipv6_vip(t, address_of_ipv6(&ipv6->saddr));
-		p.client = address_of_ipv6(&ipv6->daddr);
+		p.vip = find_ipv6_vip(t, is_local ? to : from);
+		p.client = is_local ? from : to;
 		p.protocol = ipv6->nexthdr;
 	}
 	if (!p.vip || (p.protocol != IPPROTO_TCP && p.protocol != IPPROTO_UDP))
 		return TC_ACT_UNSPEC;
-	p.vip_port = tcp->source;
-	p.client_port = tcp->dest;
-	return may_leave(t, &p) ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+	p.vip_port = is_local ? tcp->dest : tcp->source;
+	p.client_port = is_local ? tcp->source : tcp->dest;
+	return may_pass(skb, t, &p, is_local) ? TC_ACT_UNSPEC : TC_ACT_SHOT;
 }
 
 #endif

@@ -1,16 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the kernel's fence (`ebpf/fence.h`) which control groups belong to modules with data."""
+"""Tells the kernel's fence (`ebpf/fence.h`) which control groups belong to modules with data, and which check them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
-from farmd.filter.control import Filter
+from farmd.config.farmconfig import FarmConfig
+from farmd.daemon.part import Part
+from farmd.filter.fence import LocalPrograms
 from farmd.host import cgroups, systemd
 from farmd.modules.keeper import ModuleKeeper
 
@@ -18,25 +20,62 @@ _LOOK_S = 1.0
 """Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long."""
 
 
-async def fence_applications(filter_: Filter, keepers: Sequence[ModuleKeeper]) -> None:
-    """Keep the kernel's list true until cancelled. Without keepers: empty it, and return."""
-    folders: dict[str, Path] = {}
-    asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
-    told: set[int] | None = None
-    while told is None or keepers:
-        for keeper in keepers:
-            with suppress(FarmError):  # Without control groups no script runs.
-                folders[f"scripts of {keeper.config.name}"] = keeper.scripts.group.path
-            if asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: asking systemd is slow.
-                asked[keeper] = keeper.since, keeper.serving
-                folders |= await _folders_of(unit for unit in keeper.config.units if unit not in folders)
-        ids: set[int] = set()
-        for folder in folders.values():
-            with suppress(OSError):  # The group does not exist: nothing runs in it.
-                ids.add(folder.stat().st_ino)
-        if ids != told:
-            filter_.fence_applications(told := ids)
-        await asyncio.sleep(to_next(_LOOK_S))
+class ApplicationFence(Part):
+    """Runs on every node whose kernel has the fence."""
+
+    def __init__(
+        self, config: FarmConfig, keepers: Iterable[ModuleKeeper], tell: Callable[[LocalPrograms], None]
+    ) -> None:
+        """`tell` writes into the kernel."""
+        self.name = "fence"
+        self._keepers = [keeper for keeper in keepers if keeper.config.pair is not None]
+        groups = {group.name: group.index for group in config.groups}
+        self._by_group = {groups[one.config.name]: one for one in self._keepers if one.config.name in groups}
+        self._tell = tell
+        self._folders: dict[str, Path] = {}
+        self._asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
+
+    async def run(self) -> None:
+        """Keep what the kernel knows true until cancelled."""
+        self._tell(told := await self.programs())
+        while self._keepers:
+            await asyncio.sleep(to_next(_LOOK_S))
+            if (now := await self.programs()) != told:
+                self._tell(told := now)
+        await super().run()
+
+    async def programs(self) -> LocalPrograms:
+        """What the kernel has to know now."""
+        for keeper in self._keepers:
+            if self._asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: systemd is slow.
+                self._asked[keeper] = keeper.since, keeper.serving
+                self._folders |= await _folders_of(unit for unit in keeper.config.units if unit not in self._folders)
+        with suppress(FarmError):  # Without control groups no script runs, and no check differs from a client.
+            folders = (*self._folders.values(), *(keeper.scripts.group.path for keeper in self._keepers))
+            return LocalPrograms(
+                frozenset(map(_id_of, folders)) - {0},
+                _id_of(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._keepers else 0,
+                {group: _id_of(keeper.checks.group.path) for group, keeper in self._by_group.items()},
+                frozenset(group for group, keeper in self._by_group.items() if _may_start(keeper)),
+            )
+        return LocalPrograms()
+
+
+def _may_start(keeper: ModuleKeeper) -> bool:
+    """Whether the application starts here, or may at any moment. It gets its buckets only when it is well.
+
+    Not so if it runs on after this node has ceased to be primary.
+    """
+    machine = keeper.machine
+    return keeper.has_begun and (not machine.runs or (machine.allowed and keeper.serving is False))
+
+
+def _id_of(folder: Path) -> int:
+    """The kernel's id of a control group; 0 if it does not exist."""
+    try:
+        return folder.stat().st_ino
+    except OSError:
+        return 0
 
 
 async def _folders_of(units: Iterable[str]) -> dict[str, Path]:

@@ -17,6 +17,7 @@ from farmd.cluster.engine.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.commands import EventType
 from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
+from farmd.daemon.applicationfence import ApplicationFence
 from farmd.daemon.backend import DaemonBackend
 from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
@@ -108,6 +109,7 @@ class LocalFarm:
             registers = Registers(config, keys, daemon.launcher, daemon.tell)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
+        self._add_fence()
         self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
         self._orders = OrderKeeper(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
@@ -124,6 +126,11 @@ class LocalFarm:
             if event["type"] != UNWRITTEN:
                 self._on_event(event)
         self._tell_attachments()
+
+    def _add_fence(self) -> None:
+        if self._filter is not None:
+            keepers = self._modules.keepers.values()
+            self._daemon.add(ApplicationFence(self._config, keepers, self._filter.fence_applications))
 
     def _add_desks(self, nodes: ClusterNodes) -> None:
         """The parts that tell of failovers, and that rehearse them."""

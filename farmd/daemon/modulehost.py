@@ -16,7 +16,6 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import BootPolicy
 from farmd.config.modulepair import mirror_of
 from farmd.daemon import moduleapi, moduleplan
-from farmd.daemon.applicationfence import fence_applications
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.decisionlog import DecisionLog
 from farmd.daemon.detours import Detours
@@ -94,7 +93,7 @@ class ModuleHost(Part):
         self.name = "modules"
         self.endpoints = moduleapi.paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
-        self._config, self._engine, self._nodes, self._filter = config, engine, nodes, filter_
+        self._config, self._engine, self._nodes = config, engine, nodes
         self._me = config.me.name
         self.shares = ModuleShares(
             config, engine, self._tell, lambda name, can: self._keepers[name].note_others(can=can)
@@ -118,6 +117,7 @@ class ModuleHost(Part):
             if config.me.role is Role.NODE and (module.pair is None or config.me.name in module.pair.nodes)
         }
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
+        self.keepers: Mapping[str, ModuleKeeper] = self._keepers
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._keepers}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules other nodes do not have yet. They are left as they are: they may run or not."""
@@ -188,9 +188,6 @@ class ModuleHost(Part):
                 tasks.create_task(self.shares.run(), name="module shares")
                 tasks.create_task(self._detours.run(), name="detours")
                 tasks.create_task(self._trim(), name="module logs")
-                if self._filter is not None:
-                    with_data = [self._keepers[name] for name in self._pairs]
-                    tasks.create_task(fence_applications(self._filter, with_data), name="fence")
                 if self._former is not None:
                     tasks.create_task(self._former.drop(), name="mirrors of former modules")
                 for name, keeper in self._keepers.items():

@@ -122,6 +122,7 @@ class Filter:
         if not self._pin_dir.is_dir() or not any(self._pin_dir.iterdir()):
             bpffs.prepare(self._pin_dir)
             self._pin(self._pin_dir)
+            self._fence_loopback(config)
         chosen = choose(config, interfaces)
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
@@ -165,9 +166,9 @@ class Filter:
         """The connections that other nodes had with these rules of fenced groups. The filter forgets them."""
         return fence.take_connections(self._loaded.maps["farm_connections"], rules)
 
-    def fence_applications(self, cgroups: Collection[int]) -> None:
-        """See `fence.name_applications`."""
-        fence.name_applications(self._loaded.maps["farm_fenced"], cgroups)
+    def fence_applications(self, programs: fence.LocalPrograms) -> None:
+        """See `fence.name_programs`."""
+        fence.name_programs(self._loaded.maps["farm_fenced"], programs)
 
     def mac_of(self, node: NodeId) -> bytes | None:
         """Where `node` is on the first interface; None unless the farm is a directed one, or if it is not known."""
@@ -193,6 +194,7 @@ class Filter:
         (folder / waiting.IMAGE).symlink_to(self._image)
 
     def _attach(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts], why_fresh: str, *, waits: bool) -> None:
+        self._fence_loopback(config, waits=waits)
         found = []
         for facts in interfaces:
             made = self._attach_one(config, facts, waits=waits)
@@ -202,6 +204,11 @@ class Filter:
             found.append(made)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in interfaces))
         self.attachments = tuple(found)
+
+    def _fence_loopback(self, config: FarmConfig, *, waits: bool = False) -> None:
+        fence.mark(self._pin_dir, [fence.LOOPBACK] if config.fenced else [])
+        if not waits:
+            fence.put_on_marked(self._loaded.programs["farm_fence"], self._pin_dir)
 
     def _attach_one(self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False) -> Attachment:
         directed = config.delivery is Delivery.DIRECTED
@@ -234,6 +241,7 @@ def purge(pin_dir: Path) -> None:
         return
     waiting.forget(pin_dir)
     links.prune(pin_dir, frozenset())
+    fence.mark(pin_dir, ())
     for pin in pin_dir.iterdir():
         pin.unlink()
     pin_dir.rmdir()

@@ -1,16 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
 
-The fence is attached also on nodes that have no such group now. It then lets everything pass after two loads.
+The fence is attached also on nodes that have no such group now. It then lets everything pass after a few loads.
+On lo it is attached only while the farm has such a group, because other programs send much through lo.
 """
 
 from __future__ import annotations
 
+import socket
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
 
-from farmd.filter._libbpf import lib
+from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, kernel_error
 from farmd.model.rules import Address, ClientConnection, Protocol, RuleBook
 
@@ -19,6 +23,24 @@ _SLOT = struct.Struct("=Q16s16sHHI")
 _PORTS = struct.Struct("!HH")
 _OPEN = 44
 """Where `is_open` begins."""
+LOOPBACK = 1
+"""The index of lo in every network namespace."""
+_MARK = "fenced-"
+"""Dangling symbolic links among the pins name the interfaces that have the fence and no XDP filter."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalPrograms:
+    """What the fence must know of this server's programs. Control groups are named by id."""
+
+    applications: frozenset[int] = frozenset()
+    """From these control groups, and from below them, nothing leaves the server without a lease."""
+    daemon: int = 0
+    """farmd's own control group. 0: it is not known, so no client on this server is fenced."""
+    checks: Mapping[int, int] = field(default_factory=dict)
+    """By group, the control group of the scripts that check its application."""
+    starting: frozenset[int] = frozenset()
+    """Groups whose application cannot have buckets yet. Clients on this server reach it under the lease alone."""
 
 
 def put(program: Program, ifindex: int) -> None:
@@ -34,12 +56,37 @@ def take_away(ifindex: int) -> None:
     lib.farm_fence_detach(ifindex)
 
 
-def name_applications(table: Map, cgroups: Collection[int]) -> None:
-    """Set the control groups, by id, from which (and from below which) nothing leaves without a lease."""
-    room = int(lib.FARM_FENCED_CGROUPS)
-    ids = sorted(cgroups)[:room]
+def marked(pin_dir: Path) -> set[int]:
+    """The interfaces that shall have the fence and no XDP filter."""
+    return {int(mark.name.removeprefix(_MARK)) for mark in pin_dir.iterdir() if mark.name.startswith(_MARK)}
+
+
+def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
+    """Make these the `marked` interfaces, and take the fence away from the former ones."""
+    before = marked(pin_dir)
+    for ifindex in before.difference(ifindexes):
+        take_away(ifindex)  # First: only the mark tells a later farmd of this interface.
+        (pin_dir / f"{_MARK}{ifindex}").unlink()
+    for ifindex in set(ifindexes) - before:
+        (pin_dir / f"{_MARK}{ifindex}").symlink_to("no-filter")
+
+
+def put_on_marked(program: Program, pin_dir: Path) -> None:
+    """`put` for each `marked` interface that still exists. Raises KernelError."""
+    for ifindex in marked(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
+        put(program, ifindex)
+
+
+def name_programs(table: Map, programs: LocalPrograms) -> None:
+    """Tell the fence of `programs`, in place of what it knew."""
+    known = ffi.new("struct farm_fenced *", {"daemon": programs.daemon})
+    known.cgroups = sorted(programs.applications)[: len(known.cgroups)]
+    for group, cgroup in programs.checks.items():
+        known.checks[group] = cgroup
+    for group in programs.starting:
+        known.starts[group] = True
     with table.memory() as memory:
-        struct.pack_into(f"={room}Q", memory, 0, *ids, *[0] * (room - len(ids)))
+        memory[:] = bytes(ffi.buffer(known))
 
 
 def take_connections(table: Map, rules: RuleBook) -> list[ClientConnection]:

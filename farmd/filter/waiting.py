@@ -48,6 +48,7 @@ def put_in_place(pin_dir: Path, number: int) -> None:
                 if ifindex := link.target()[1]:
                     link.update(program)
                     fence.put(guard, ifindex)
+        fence.put_on_marked(guard, pin_dir)
     (pin_dir / IMAGE).unlink(missing_ok=True)
     # Move `active` last: it names the maps' layout, so after a crash before that the next farmd makes fresh maps.
     for pin in sorted(folder(pin_dir).iterdir(), key=lambda pin: pin.name in ("active", IMAGE)):

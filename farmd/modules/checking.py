@@ -40,9 +40,14 @@ class ModuleChecks:
         self._said: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
 
+    @property
+    def group(self) -> ControlGroup:
+        """The scripts that check run below it."""
+        return ControlGroup(self._group)
+
     async def begin(self) -> None:
         """End what a farmd left that was killed."""
-        await ControlGroup(self._group).kill()
+        await self.group.kill()
 
     def end(self) -> None:
         """Look no more."""

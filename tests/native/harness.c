@@ -263,6 +263,11 @@ __u64 bpf_skb_ancestor_cgroup_id(struct __sk_buff *skb, int level)
 	return 0;
 }
 
+__u64 bpf_skb_cgroup_id(struct __sk_buff *skb)
+{
+	return bpf_skb_ancestor_cgroup_id(skb, 1);
+}
+
 __s64 bpf_csum_diff(__be32 *from, __u32 from_bytes, __be32 *to, __u32 to_bytes, __u32 seed)
 {
 	__u64 sum = seed;

@@ -16,10 +16,15 @@ from pathlib import Path
 import pytest
 
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
+from farmd.filter import waiting
+from farmd.filter.control import Filter, purge
+from farmd.filter.fence import LocalPrograms
+from farmd.host import cgroups
 from farmd.host.cgroups import ControlGroup
 from farmd.host.waking import wake
 from farmd.model.rules import ClientConnection, RuleBook
-from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, Rig
+from farmd.model.view import ConfigId
+from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
 
 pytestmark = pytest.mark.root
 
@@ -33,7 +38,9 @@ MODULE = ModuleConfig("heavy", Path("/nowhere"), ModuleMode.MIRROR, pair=PAIR)
 @pytest.fixture(autouse=True, scope="module")
 def addresses(loaded: Rig) -> None:
     loaded.config = replace(loaded.config, modules=(MODULE,))
+    loaded.attach().close()  # A farmd that starts with such a module fences lo, too.
     loaded.node.ip(f"addr add {VIP4}/32 dev lo")
+    loaded.node.ip(f"addr add {VIP6}/128 dev lo nodad")
     loaded.node.ip(f"addr add {NODE4}/24 dev eth0")
     loaded.node.ip(f"neigh add {CLIENT4} lladdr {CLIENT_MAC} dev eth0")
     loaded.client.ip(f"addr add {CLIENT4}/24 dev eth0")
@@ -92,19 +99,119 @@ def test_without_a_lease_an_application_sends_nothing_from_any_address(rig: Rig,
         try:
             inner.make()
             other.make()
-            rig.filter.fence_applications([1 << 40, group.path.stat().st_ino])
+            rig.filter.fence_applications(LocalPrograms(frozenset({1 << 40, group.path.stat().st_ino})))
             assert is_heard(inner)
 
             rig.hold_lease(-1)
             assert not is_heard(inner)
             assert is_heard(other)
 
-            rig.filter.fence_applications([])
+            rig.filter.fence_applications(LocalPrograms())
             assert is_heard(inner)
         finally:
-            rig.filter.fence_applications([])
+            rig.filter.fence_applications(LocalPrograms())
             group.remove()
             other.remove()
+
+
+@pytest.fixture
+def local(rig: Rig) -> Iterator[Rig]:
+    """A node on which this process is an ordinary program: farmd is in another control group."""
+    rig.filter.fence_applications(LocalPrograms(daemon=1 << 40))
+    yield rig
+    rig.filter.fence_applications(LocalPrograms())
+
+
+def reaches(rig: Rig, address: str = VIP4, port: int = FENCED, sender: ControlGroup | None = None) -> bool:
+    """Whether a program on the node can connect to a service there."""
+    connect = [sys.executable, "-S", "-c", f"import socket; socket.create_connection(('{address}', {port}), 0.5)"]
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with rig.run(socket.create_server, (address, port), family=family):
+        done = rig.run(subprocess.run, sender.command(connect) if sender else connect, capture_output=True, check=False)
+    assert not done.returncode or b"timed out" in done.stderr, done.stderr
+    return not done.returncode
+
+
+@pytest.mark.parametrize("why", ["lease", "owner"])
+def test_a_client_on_the_node_itself_is_fenced_too(local: Rig, why: str) -> None:
+    with (
+        local.run(socket.create_server, (VIP4, FENCED)) as listening,
+        local.run(socket.create_connection, (VIP4, FENCED), 20) as client,
+        listening.accept()[0] as server,
+    ):
+        server.settimeout(0.5)
+        client.sendall(b"in time")
+        assert hears(server, b"in time")
+
+        local.hold_lease(-1) if why == "lease" else local.state("none")
+        client.sendall(b"late")
+        assert not hears(server, b"late")
+
+        local.reset()
+        server.settimeout(20)
+        assert hears(server, b"late"), "TCP sends again what the fence kept back"
+
+
+def test_only_the_fenced_service_is_closed_to_the_nodes_own_programs(local: Rig) -> None:
+    assert reaches(local, VIP6)
+    local.hold_lease(-1)
+    assert not reaches(local, VIP4)
+    assert not reaches(local, VIP6)
+    assert reaches(local, VIP4, OPEN)
+    assert reaches(local, "127.0.0.1")
+
+
+def test_an_application_that_starts_is_reached_under_the_lease_alone(local: Rig) -> None:
+    local.state("none")
+    local.filter.fence_applications(LocalPrograms(daemon=1 << 40, starting=frozenset({0})))
+    assert not reaches(local)
+    local.filter.fence_applications(LocalPrograms(daemon=1 << 40, starting=frozenset({1})))
+    assert reaches(local)
+    local.hold_lease(-1)
+    assert not reaches(local)
+
+
+def test_farmd_its_checks_and_the_module_itself_reach_it_always(local: Rig) -> None:
+    top = ControlGroup(f"fence-{os.getpid()}")
+    check, script, other = (ControlGroup(f"{top.path.name}/{name}") for name in ("checks/one", "scripts", "other"))
+    try:
+        for each in (check, script, other):
+            each.make()
+        mine = (cgroups.mount() / cgroups.group_of("self").lstrip("/")).stat().st_ino
+        scripts, checks = script.path.stat().st_ino, check.path.parent.stat().st_ino
+        local.filter.fence_applications(LocalPrograms(frozenset({scripts}), mine, {1: checks}))
+        local.hold_lease(-1)
+        local.state("none")
+        assert [reaches(local, sender=each) for each in (None, check, script, other)] == [True, True, True, False]
+
+        local.filter.fence_applications(LocalPrograms())
+        assert reaches(local, sender=other), "nobody is fenced before farmd has said who it is"
+    finally:
+        check.remove()
+        top.remove()
+
+
+def test_lo_has_the_fence_of_the_filter_that_serves_and_only_for_a_database() -> None:
+    def on_lo() -> str:
+        return rig.node.shell("tc filter show dev lo egress")
+
+    with Rig("lo") as rig:
+        assert not on_lo()
+        with_data = replace(rig.config, modules=(MODULE,))
+        rig.attach(with_data).close()
+        assert "farm_fence" in (first := on_lo())
+
+        (rig.pin_dir / "fenced").unlink()  # As after an upgrade, the next filter needs maps of its own.
+        rig.run(Filter.attach, with_data, KEY, [rig.facts], in_force=ConfigId(1)).close()
+        assert on_lo() == first, "the new filter has no lease yet"
+        rig.run(waiting.put_in_place, rig.pin_dir, waiting.number_of(waiting.folder(rig.pin_dir)))
+        assert on_lo() not in ("", first)
+
+        rig.attach().close()
+        assert not on_lo()
+        rig.attach(with_data).close()
+        rig.run(purge, rig.pin_dir)
+        assert not on_lo()
 
 
 def test_options_of_ip_do_not_hide_an_answer(rig: Rig) -> None:

@@ -19,6 +19,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.config.modulefile import parse_module
 from farmd.daemon import modulehost
+from farmd.daemon.applicationfence import ApplicationFence
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.decisionlog import decisions
 from farmd.daemon.eventlog import EventLog
@@ -442,3 +443,36 @@ def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeep
         keeper.note_others(can=keeper.machine.others_can)
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
     assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
+
+
+def test_the_fence_knows_farmd_and_when_a_database_starts(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A database gets its buckets only when it is well. Until then its own server's programs must reach it without."""
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        farm = farms.config()
+        farm = replace(farm, groups=(farm.groups[0], replace(farm.groups[1], name="web")))
+        fence = ApplicationFence(farm, [keeper], lambda _: None)
+        assert (await fence.programs()).daemon
+        assert not (await ApplicationFence(farm, [], lambda _: None).programs()).daemon
+        assert not (await fence.programs()).starting, "an old primary's database may run"
+
+        await keeper.begin()
+        await rest(keeper)
+        keeper.allow(True, at_once=False)
+        assert (await fence.programs()).starting == {1}
+        await rest(keeper)
+        async with asyncio.timeout(20):
+            while not keeper.serving:  # noqa: ASYNC110 - its check looks
+                await asyncio.sleep(0.01)
+        assert not (await fence.programs()).starting
+
+        keeper.allow(False, at_once=False)
+        assert keeper.machine.runs
+        assert not (await fence.programs()).starting, "it runs on beside the other node's database"
+        await end(keeper)
+
+    asyncio.run(story())

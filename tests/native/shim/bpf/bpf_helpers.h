@@ -29,6 +29,7 @@ void bpf_ringbuf_discard(void *record, __u64 flags);
 long bpf_xdp_load_bytes(struct xdp_md *ctx, __u32 offset, void *to, __u32 bytes);
 long bpf_skb_store_bytes(struct __sk_buff *skb, __u32 offset, const void *from, __u32 bytes, __u64 flags);
 long bpf_clone_redirect(struct __sk_buff *skb, __u32 ifindex, __u64 flags);
+__u64 bpf_skb_cgroup_id(struct __sk_buff *skb);
 __u64 bpf_skb_ancestor_cgroup_id(struct __sk_buff *skb, int level);
 long bpf_xdp_adjust_tail(struct xdp_md *ctx, int delta);
 __s64 bpf_csum_diff(__be32 *from, __u32 from_bytes, __be32 *to, __u32 to_bytes, __u32 seed);
