@@ -24,6 +24,7 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
 from farmd.daemon.drill import DrillDesk
 from farmd.daemon.gatewaywatch import GatewayWatch
+from farmd.daemon.health import ModuleHere
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import LocalConfigs, check_node_table, with_interfaces
@@ -269,7 +270,7 @@ class LocalFarm:
         if self._config.health is None:
             drop_inherited()
             return
-        checks = HealthChecks(self._config, self._engine.report, self._listeners, boot_ns)
+        checks = HealthChecks(self._config, self._engine.report, self._listeners, boot_ns, self._module_here)
         server = HealthServer(checks, self._config.health)
         try:
             await server.start()
@@ -279,6 +280,10 @@ class LocalFarm:
             self._problems.append(ProblemData(severity=severity, text=str(error), next_step=error.next_step))
             return
         self._health = server
+
+    def _module_here(self, name: str) -> ModuleHere | None:
+        keeper = self._modules.keepers.get(name)
+        return None if keeper is None else ModuleHere(*keeper.standing, keeper.serving)
 
     def _listeners(self) -> list[listeners.Listener]:
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})

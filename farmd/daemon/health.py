@@ -16,10 +16,13 @@ from farmd.host.listeners import Listener
 from farmd.model.nodes import MemberState, Role
 from farmd.model.planes import Planes
 from farmd.model.rules import Address, Rule
+from farmd.modules.machine import ModuleState, Readiness
 
 FARM_PATH = "/health"
 RULE_PATH = "/health/rule/"
 """Followed by a rule's name, or by VIP:port/protocol (an IPv6 VIP in brackets)."""
+MODULE_PATH = "/health/module/"
+"""Followed by a module's name; for a module of mode `mirror` also by NAME/primary or NAME/secondary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +31,57 @@ class Health:
 
     healthy: bool
     reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleQuestion:
+    """What a path below `MODULE_PATH` asks. Only the ready primary of a mirror has clients, so that is one question."""
+
+    name: str
+    is_for_secondary: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ModuleHere:
+    """How a module is on this node."""
+
+    state: ModuleState
+    readiness: Readiness
+    serving: bool | None
+    """Whether its application is well here; None until a new farmd has checked it."""
+
+
+def module_at(path: str, config: FarmConfig) -> ModuleQuestion | None:
+    """What a path asks about a module; None if it names no module, or a role that the module does not have."""
+    for module in config.modules:
+        roles = ("",) if module.pair is None else ("", "/primary", "/secondary")
+        for role in roles:
+            if path == f"{MODULE_PATH}{module.name}{role}":
+                return ModuleQuestion(module.name, role == "/secondary")
+    return None
+
+
+def judge_module(
+    config: FarmConfig,
+    report: EngineReport,
+    now_ns: int,
+    asked: ModuleQuestion,
+    here: ModuleHere | None,
+    served: Collection[Listener],
+) -> Health:
+    """As `judge`, for a module. `here` is None on a node that never runs it."""
+    if why := _node_trouble(config, report, now_ns):
+        return Health(False, why)
+    if here is None:
+        return Health(False, f"module {asked.name} is not on {config.me.name}")
+    state = f"module {asked.name} is {here.state} ({here.readiness}) on {config.me.name}"
+    if asked.is_for_secondary:
+        return Health((here.state, here.readiness) == (ModuleState.SECOND, Readiness.READY), state)
+    rules = [rule for rule in config.rules if config.groups[rule.group].name == asked.name]
+    # The view knows who has the clients, also while farmd starts again. But a single owner knows first that it failed.
+    if rules and not (here.serving is False and asked.name in config.single):
+        return judge(config, report, now_ns, rules, served)
+    return Health(True, state) if here.serving else Health(False, f"{state}, and serves no clients there")
 
 
 def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:

@@ -21,7 +21,7 @@ from farmd.base.shared import SharedAnswer
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Listen
 from farmd.daemon import health
-from farmd.daemon.health import Health
+from farmd.daemon.health import Health, ModuleHere
 from farmd.host.listeners import Listener
 
 LIMITS = ClientLimits()
@@ -44,9 +44,10 @@ class HealthChecks:
         report: Callable[[], Awaitable[EngineReport]],
         listeners: Callable[[], Collection[Listener]],
         clock_ns: Callable[[], int],
+        module: Callable[[str], ModuleHere | None],
     ) -> None:
         """`listeners` may block: it is called in a thread. `clock_ns` is CLOCK_BOOTTIME."""
-        self._config = config
+        self._config, self._module = config, module
         self._clock_ns = clock_ns
         self._ask_engine = report
         self._report = SharedAnswer(self._patient_report, _REPORT_S)
@@ -61,8 +62,8 @@ class HealthChecks:
 
     async def of(self, path: str) -> Health | None:
         """The health that `path` asks about; None for an unknown path."""
-        rules = health.rules_at(path, self._config)
-        if rules is None:
+        asked = health.module_at(path, self._config) or health.rules_at(path, self._config)
+        if asked is None:
             return None
         if self.stopping:
             return Health(False, f"farmd on {self.node} is stopping")
@@ -75,7 +76,9 @@ class HealthChecks:
             return Health(False, f"the membership engine on {self.node} does not answer")
         except FarmError as error:
             return Health(False, f"{error.subject}: {error.cause}")
-        return health.judge(self._config, report, self._clock_ns(), rules, served)
+        if isinstance(asked, tuple):
+            return health.judge(self._config, report, self._clock_ns(), asked, served)
+        return health.judge_module(self._config, report, self._clock_ns(), asked, self._module(asked.name), served)
 
     async def _patient_report(self) -> EngineReport:
         patience = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2
@@ -133,8 +136,9 @@ class HealthServer:
             return PlainTextResponse("use GET or HEAD\n", 405, {"Allow": "GET, HEAD"})
         found = await self._checks.of(request.url.path)
         if found is None:
-            text = f"no such health URL: there are {health.FARM_PATH} and {health.RULE_PATH}NAME\n"
-            return PlainTextResponse(text, 404)
+            paths = f"{health.FARM_PATH}, {health.RULE_PATH}NAME and {health.MODULE_PATH}NAME"
+            roles = "for a module of mode mirror also NAME/primary and NAME/secondary"
+            return PlainTextResponse(f"no such health URL: there are {paths}; {roles}\n", 404)
         status = 200 if found.healthy else 503
         wanted = request.headers.get("accept", "")
         if request.query_params.get("format") == "json" or "application/json" in wanted.lower():

@@ -199,6 +199,8 @@ class TakeoverMachine:
     def look(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """What is due now."""
         if seen.copy.role is CopyRole.SILENT:
+            if self.state is PairState.SECOND:
+                self.why = "its mirror does not answer"  # So it is not ready: the primary may have gone on alone.
             if not (seen.copy.hangs and seen.runs and seen.peer_in_view):
                 return []
             # The other node may serve soon, and the application would go on answering with old data beside it.

@@ -50,7 +50,7 @@ auth_type = trust
 admin_users = postgres
 user = nobody
 """
-HEALTH = "/health/rule/db.5432-tcp"
+HEALTH = "/health/module/db/primary"
 HAPROXY = f"""\
 defaults
 timeout connect 1s
@@ -100,6 +100,7 @@ def test_haproxy_follows_the_primary(make_servers: MakeServers, package: Path, t
         must(lab, "node1", "farmctl", "module", "swap", "db")
         say(f"swap: {pause_s(lab, commits, 'node2', began_ns):.2f} s without a commit")
         assert health(lab) == [503, 200, 503]
+        assert health(lab, "/health/module/db/secondary") == [200, 503, 503]
 
         began_ns = time.monotonic_ns()
         database.lose_power(lab, "node2")
@@ -166,14 +167,14 @@ def start_haproxy(lab: Lab, folder: Path) -> None:
     netns.start_detached(lab.plan.host("balancer").namespace, command, log=folder / "haproxy.log")
 
 
-def health(lab: Lab) -> list[int | None]:
+def health(lab: Lab, path: str = HEALTH) -> list[int | None]:
     """The status with which each node answers the balancer; None if it does not."""
 
     def ask(node: str) -> int | None:
         address = str(lab.plan.host(node).addresses[0].ip)
         with contextlib.closing(http.client.HTTPConnection(address, HEALTH_PORT, timeout=5)) as connection:
             try:
-                connection.request("GET", HEALTH)
+                connection.request("GET", path)
                 return connection.getresponse().status
             except (OSError, http.client.HTTPException):
                 return None

@@ -18,10 +18,10 @@ from farmd.base.errors import DaemonUnreachable, KernelError
 from farmd.base.httpd import ClientLimits
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig, Listen
-from farmd.config.module import ModuleConfig, ModuleMode, ModuleRule
+from farmd.config.module import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon import healthserver
 from farmd.daemon.connections import count_behind_balancer
-from farmd.daemon.health import Health, judge, rules_at
+from farmd.daemon.health import Health, ModuleHere, judge, rules_at
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.status import LocalFacts, farm_status
 from farmd.host.listeners import Listener, is_served, listeners
@@ -29,6 +29,7 @@ from farmd.host.sockets import Connection, SocketState
 from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
 from farmd.model.rules import Protocol
+from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
 
 FARM = replace(farms.config(), delivery=Delivery.EXTERNAL)
@@ -126,6 +127,56 @@ def test_a_module_on_one_node_keeps_the_others_clients_from_nobody() -> None:
     assert not judge(farm, elsewhere, NOW_NS, (api,), EVERYWHERE).healthy
 
 
+DATABASE = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
+OWNS = farms.report(farms.view())
+OWNS_NOT = replace(OWNS, planes=(Planes(own=1), CLOSED))
+PRIMARY = ModuleHere(ModuleState.PRIM, Readiness.READY, True)
+SECONDARY = ModuleHere(ModuleState.SECOND, Readiness.READY, False)
+
+
+def module_says(module: ModuleConfig, report: EngineReport, here: ModuleHere | None) -> list[bool | None]:
+    """Whether the module's URL, `/primary` and `/secondary` say yes; None: there is no such URL."""
+
+    async def engine() -> EngineReport:
+        return report
+
+    async def main() -> list[bool | None]:
+        farm = replace(FARM, modules=(module,))
+        checks = HealthChecks(farm, engine, lambda: EVERYWHERE, lambda: NOW_NS, {module.name: here}.get)
+        assert await checks.of("/health/module/other") is None
+        found = [await checks.of(f"/health/module/{module.name}{role}") for role in ("", "/primary", "/secondary")]
+        return [None if one is None else one.healthy for one in found]
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("report", "here", "role"),
+    [
+        pytest.param(OWNS, PRIMARY, "primary", id="primary"),
+        pytest.param(OWNS, replace(PRIMARY, serving=None), "primary", id="farmd-has-started-again"),
+        pytest.param(OWNS, replace(PRIMARY, serving=False), "", id="check-has-failed"),
+        pytest.param(OWNS_NOT, PRIMARY, "", id="replaced-primary"),
+        pytest.param(replace(OWNS, deadline_ns=0), PRIMARY, "", id="primary-without-lease"),
+        pytest.param(OWNS_NOT, SECONDARY, "secondary", id="secondary"),
+        pytest.param(OWNS_NOT, replace(SECONDARY, readiness=Readiness.TRANSIENT), "", id="resync"),
+        pytest.param(replace(OWNS_NOT, deadline_ns=0), SECONDARY, "", id="secondary-without-lease"),
+        pytest.param(OWNS, None, "", id="third-node"),
+    ],
+)
+def test_a_databases_urls_say_its_role(report: EngineReport, here: ModuleHere | None, role: str) -> None:
+    assert module_says(DATABASE, report, here) == [role == "primary", role == "primary", role == "secondary"]
+
+
+def test_other_modules_have_one_url_and_no_roles() -> None:
+    up = ModuleHere(ModuleState.UP, Readiness.READY, True)
+    web, job = ModuleConfig("heavy", Path(), ModuleMode.FARM), ModuleConfig("job", Path(), ModuleMode.LIGHT)
+    assert module_says(web, OWNS, up) == [True, None, None]
+    assert module_says(web, OWNS_NOT, up) == [False, None, None]
+    assert module_says(web, OWNS, replace(up, serving=False))[0], "clients stay where all nodes fail"
+    assert [module_says(job, OWNS, here)[0] for here in (PRIMARY, SECONDARY)] == [True, False]
+
+
 def test_a_drained_node_takes_clients_when_all_others_are_lost() -> None:
     alone = farms.view(frozenset({ME}), drained=frozenset({ME}))
     assert verdict(farms.report(alone)).healthy
@@ -220,7 +271,8 @@ def serving(
         return farms.report(farms.view())
 
     async def main() -> None:
-        checks, place = HealthChecks(FARM, report or well, lambda: EVERYWHERE, lambda: NOW_NS), free_place()
+        checks = HealthChecks(FARM, report or well, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None)
+        place = free_place()
         server = HealthServer(checks, place)
         await server.start()
         try:
@@ -352,7 +404,7 @@ def test_who_has_asked_is_answered_before_the_socket_is_handed_over() -> None:
             return farms.report(farms.view())
 
         place = free_place()
-        server = HealthServer(HealthChecks(FARM, late, lambda: EVERYWHERE, lambda: NOW_NS), place)
+        server = HealthServer(HealthChecks(FARM, late, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None), place)
         await server.start()
         asking = [asyncio.create_task(ask(place, get("/health"))) for _ in range(20)]
         await asyncio.sleep(0.2)
@@ -371,7 +423,7 @@ def test_the_socket_is_handed_over_to_the_next_program() -> None:
 
     async def main() -> None:
         place = free_place()
-        checks = HealthChecks(FARM, well, lambda: EVERYWHERE, lambda: NOW_NS)
+        checks = HealthChecks(FARM, well, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None)
         first, second = HealthServer(checks, place), HealthServer(checks, place)
         await first.start()
         await first.hand_over()

@@ -144,6 +144,13 @@ def test_a_primary_whose_mirror_answers_late_keeps_its_application() -> None:
     assert node.after(1.0, IDLE) == [False], "it is not primary any more"
 
 
+def test_a_secondary_whose_mirror_is_silent_is_not_ready() -> None:
+    node = Node()
+    for copy, readiness in ((FOLLOWS, "Ready"), (CopySeen(CopyRole.SILENT), "Transient"), (FOLLOWS, "Ready")):
+        node.look(copy)
+        assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, readiness)
+
+
 def test_a_primary_whose_mirror_hangs_ends_its_application_before_the_other_node_takes_over() -> None:
     """Else it would answer from memory with old data, beside the new primary."""
     assert keptprocess._MISSES * (keptprocess._EVERY_S + keptprocess._ANSWER_S) < SILENT_PATIENCE_S
