@@ -241,6 +241,11 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
         return frozenset(self.copies)
 
     @property
+    def has_database(self) -> bool:
+        """Whether this node is one of the two nodes of a module with data."""
+        return any(module.pair is not None and self.me.name in module.pair.nodes for module in self.modules)
+
+    @property
     def copies(self) -> dict[int, frozenset[NodeId]]:
         """By group of a module with data, the two nodes that have them."""
         pairs = {module.name: module.pair.nodes for module in self.modules if module.pair is not None}

@@ -19,6 +19,7 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.applicationfence import ApplicationFence
 from farmd.daemon.backend import DaemonBackend
+from farmd.daemon.balancerfence import BalancerFence
 from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
@@ -43,6 +44,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.thirdvote import VoteKeeper
 from farmd.daemon.timedswap import TimedSwaps
 from farmd.filter.control import Filter
+from farmd.filter.lonefence import LoneFence
 from farmd.host import listeners, reach, setup
 from farmd.model.answers import ProblemData
 from farmd.model.interfaces import InterfaceFacts
@@ -84,13 +86,10 @@ class LocalFarm:
         self._problems: list[ProblemData] = []
         self._events, self._tell = daemon.events, daemon.tell
         self._staging = asyncio.Lock()
+        fence = filter_ or self._lone_fence()
+        is_new = fence is not None and fence.fresh_maps
         self._engine = EngineSupervisor(
-            configs,
-            reach.recall(config),
-            self._on_event,
-            self._tell,
-            daemon.launcher,
-            maps_are_new=filter_ is not None and filter_.fresh_maps,
+            configs, reach.recall(config), self._on_event, self._tell, daemon.launcher, maps_are_new=is_new
         )
         self._census = SocketCensus(config, self._hash_key, self._engine)
         if config.me.role is Role.NODE:
@@ -110,7 +109,8 @@ class LocalFarm:
             registers = Registers(config, keys, daemon.launcher, daemon.tell)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
-        self._add_fence()
+        if fence is not None:
+            daemon.add(ApplicationFence(config, self._modules.keepers.values(), fence.fence_applications))
         self._add_desks(nodes)
         daemon.add(ConnectionHistory(config, self._engine.report))
         self._orders = OrderKeeper(config, self._engine, configs.store, lambda: self.backend.departure.is_wanted)
@@ -128,10 +128,11 @@ class LocalFarm:
                 self._on_event(event)
         self._tell_attachments()
 
-    def _add_fence(self) -> None:
-        if self._filter is not None:
-            keepers = self._modules.keepers.values()
-            self._daemon.add(ApplicationFence(self._config, keepers, self._filter.fence_applications))
+    def _lone_fence(self) -> LoneFence | None:
+        if self._config.me.role is not Role.NODE:
+            return None
+        self._daemon.add(part := BalancerFence(self._config))
+        return part.fence
 
     def _add_desks(self, nodes: ClusterNodes) -> None:
         """The parts that tell of failovers, and that rehearse them."""

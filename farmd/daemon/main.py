@@ -330,12 +330,11 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
 
 
 def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
-    """Remove VIPs that this host must not have, add those it must have, and detach an earlier filter."""
+    """Remove VIPs that this host must not have, and add those it must have. `BalancerFence` does the rest."""
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
     with suppress(KernelError):  # `HostKeeper` tries again.
         setup.apply(config, facts)
-    purge(config.pin_dir)
     sidedoors.open_again()
     return None, facts
 

@@ -117,7 +117,6 @@ class ModuleHost(Part):
             if config.me.role is Role.NODE and (module.pair is None or config.me.name in module.pair.nodes)
         }
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
-        self.keepers: Mapping[str, ModuleKeeper] = self._keepers
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._keepers}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules other nodes do not have yet. They are left as they are: they may run or not."""
@@ -153,6 +152,11 @@ class ModuleHost(Part):
                 pair = MirrorModule(config, keeper, mirror, engine, self._mirrors, nodes, tell, filter_)
                 self.shares.is_replaced[name] = pair.fitness.is_replaced
                 yield name, pair
+
+    @property
+    def keepers(self) -> Mapping[str, ModuleKeeper]:
+        """By name, the modules that may run on this node."""
+        return self._keepers
 
     def farm_changed(self) -> None:
         """Another view has started, or this node's lease has come or gone."""

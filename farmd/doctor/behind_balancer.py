@@ -18,6 +18,16 @@ def delivery() -> Finding:
     return ok("delivery", "external: a load balancer outside chooses the node, so there is no filter to check")
 
 
+def fence(is_in_place: bool, running: bool) -> Finding:
+    """A node with a database needs the kernel's fence."""
+    if is_in_place:
+        return ok("fence", "without a lease the kernel lets nothing of a database leave this server")
+    if not running:
+        return ok("fence", "the kernel has no fence yet; farmd loads it when it starts")
+    text = "the kernel has no fence: if this server hangs, its database may go on answering"
+    return warn("fence", text, "`farmctl status` says why")
+
+
 def link(facts: LinkFacts, on_host: bool) -> Iterator[Finding]:
     """Findings about the interface that clients come by; `on_host`: the balancer leaves an IPv4 VIP in the packets."""
     yield state(facts)

@@ -13,6 +13,7 @@ from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig, Profile
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
+from farmd.filter import lonefence
 from farmd.host import conntrack, interfaces
 from farmd.host.addresses import places
 from farmd.model.interfaces import InterfaceFacts
@@ -106,6 +107,8 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Finding]:
         if facts is not None:
             yield from behind_balancer.link(facts, on_host)
     running = ask_farm.running(config)
+    if config.has_database:
+        yield behind_balancer.fence(lonefence.is_in(config.pin_dir), running)
     holders, trouble = _try("vip-place", places)
     yield from trouble
     for vip in config.vips if holders is not None else ():

@@ -42,9 +42,9 @@ def put_in_place(pin_dir: Path, number: int) -> None:
         return
     if number_of(folder(pin_dir)) != number:
         raise KernelError("the filter", "farmd has loaded a newer filter meanwhile", "Wait: another engine starts")
-    with Program.get(folder(pin_dir) / "filter") as program, Program.get(folder(pin_dir) / "fence") as guard:
-        for pin in pin_dir.glob("link-*"):
-            with FilterLink.get(pin) as link:
+    with Program.get(folder(pin_dir) / "fence") as guard:
+        for pin in pin_dir.glob("link-*"):  # Behind a load balancer there is no link, and no filter.
+            with FilterLink.get(pin) as link, Program.get(folder(pin_dir) / "filter") as program:
                 if ifindex := link.target()[1]:
                     link.update(program)
                     fence.put(guard, ifindex)

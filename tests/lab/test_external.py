@@ -3,17 +3,21 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import signal
 import subprocess
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from farmd.config.farmconfig import Delivery
 from farmd.filter.kernel import xdp_presence
 from farmd.host import interfaces
+from farmd.host.cgroups import ControlGroup
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
@@ -212,6 +216,53 @@ def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
     assert f"{VIP}/32" not in balanced.lab.exec("node1", ["ip", "address", "show", "lo"]).stdout
     assert "xdp" not in balanced.lab.exec("node1", ["ip", "link", "show", "eth0"]).stdout
     balanced.wait("it is healthy again", lambda: health(balanced, "node1")[0] == 200, seconds=PATIENCE_S)
+
+
+def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tmp_path: Path) -> None:
+    """The nodes of this lab share their files, so no real database can run: a program stands in its control group."""
+    farm = make_farm(delivery=Delivery.EXTERNAL, clients=1)
+    lab, homes = farm.lab, {node: farm.lab.plan.home(farm.lab.plan.host(node)) for node in sorted(NODES)}
+
+    def fence_of(node: str) -> str:
+        return lab.exec(node, ["tc", "filter", "show", "dev", "eth0", "egress"]).stdout
+
+    def is_heard(sender: ControlGroup | None) -> bool:
+        ping = ["ping", "-c1", "-W1", str(lab.plan.host("client1").addresses[0].ip)]
+        return not lab.exec("node1", sender.command(ping) if sender else ping).returncode
+
+    first = farm.last_event("node1")
+    for node, home in homes.items():
+        (home / "modules/db").mkdir(parents=True)
+        pair = f'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["{tmp_path}/no/db"]\n'
+        (home / "modules/db/module.toml").write_text(pair)
+        lab.api(node).reload()
+    farm.wait("its two nodes have the fence", lambda: all(map(fence_of, ("node1", "node2"))), seconds=90)
+    assert not fence_of("node3")
+    memory = homes["node1"] / "state/modules/db/state.json"
+    farm.wait("the module has begun", memory.exists, seconds=60)
+    group = ControlGroup(f"db-{json.loads(memory.read_text())['group']}")
+    group.make()
+    try:
+        before, last = fence_of("node1"), farm.last_event("node1")
+        lab.api("node1").reload()
+        farm.wait("it is back", lambda: has_taken_over(farm, "node1", last), seconds=60)
+        assert fence_of("node1") == before
+        told = [event["type"] for event in farm.events("node1", after=first)]
+        assert (told.count("engine.succeeded"), told.count("engine.replaced")) == (1, 0), "it never left the farm"
+        time.sleep(2)  # farmd looks for control groups each second.
+        farm.wait("it is heard under the lease", lambda: is_heard(group))
+
+        lab.freeze("node1")
+        time.sleep(1)
+        assert (is_heard(group), is_heard(None)) == (False, True)
+        lab.thaw("node1")
+        farm.wait("it is heard again", lambda: is_heard(group), seconds=60)
+    finally:
+        group.remove()
+    for node, home in homes.items():
+        shutil.rmtree(home / "modules/db")
+        lab.api(node).reload()
+    farm.wait("the fence is gone", lambda: not any(map(fence_of, NODES)), seconds=60)
 
 
 def has_taken_over(farm: Farm, node: str, after: int) -> bool:

@@ -128,7 +128,7 @@ def reaches(rig: Rig, address: str = VIP4, port: int = FENCED, sender: ControlGr
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with rig.run(socket.create_server, (address, port), family=family):
         done = rig.run(subprocess.run, sender.command(connect) if sender else connect, capture_output=True, check=False)
-    assert not done.returncode or b"timed out" in done.stderr, done.stderr
+    assert not done.returncode or "timed out" in str(done.stderr), done.stderr
     return not done.returncode
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from dataclasses import replace
 from ipaddress import IPv4Address, ip_address
@@ -10,13 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from farmd.cluster.engine.filtercontrols import FilterControls
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig, Listen, given_up
+from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
+from farmd.daemon.balancerfence import BalancerFence
 from farmd.daemon.explain import explain
 from farmd.doctor import behind_balancer
 from farmd.doctor.facts import HealthFacts, VipFacts
 from farmd.doctor.finding import Level
+from farmd.filter import lonefence
 from farmd.model.nodes import NodeId
 from farmd.model.question import Question
 from farmd.model.rules import Rule
@@ -107,6 +112,20 @@ def test_people_are_told_what_a_change_stops_to_serve() -> None:
 
     assert ended(*reversed(halves)) == ended(replace(first, last_port=None, port=1), first) == []
     assert ended(halves[0]) == ended() == [f"{first.vip}:80-89/tcp"]
+
+
+def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
+    database = ModuleConfig("db", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
+    config = replace(read(EXTERNAL), pin_dir=tmp_path / "on-no-bpffs")
+    assert not asyncio.run(BalancerFence(config).show()).problems
+
+    part = BalancerFence(replace(config, modules=(database,)))
+    (problem,) = asyncio.run(part.show()).problems
+    assert part.fence is None
+    assert "no fence in the kernel" in problem["text"]
+    assert "not on a bpffs" in problem["text"]
+    assert FilterControls.open(config) == FilterControls(), "the engine starts without it"
+    assert behind_balancer.fence(lonefence.is_in(config.pin_dir), running=True).level is Level.WARN
 
 
 def test_an_explanation_says_who_decides() -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self
 from farmd.base.clock import boot_ns, refuse_time_namespace
 from farmd.config.farmconfig import FarmConfig
 from farmd.model.buckets import PlaneOf, plane_of
+from farmd.model.nodes import Role
 from farmd.model.planes import CLOSED, Planes
 from farmd.model.rules import MAX_GROUPS
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FilterControls:
-    """The engine's handles on the filter. They are None on a witness and behind a load balancer."""
+    """The engine's handles on the filter. A witness has none; behind a load balancer a fence needs the lease."""
 
     planes: KernelPlanes | None = None
     tables: Generations | None = None
@@ -42,7 +43,7 @@ class FilterControls:
     def open(cls, config: FarmConfig) -> Self:
         """Open the filter that farmd has pinned. Raises KernelError if `config` wants one and there is none."""
         if not config.filters:
-            return cls()
+            return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.natwatch import watch_for_ever
         from farmd.filter import planes, waiting
         from farmd.filter.generations import Generations
@@ -62,6 +63,17 @@ class FilterControls:
             put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
             nat=partial(watch_for_ever, config),
         )
+
+    @classmethod
+    def _of_lone_fence(cls, config: FarmConfig) -> Self:
+        """See `farmd.filter.lonefence`. farmd decides whether there is one."""
+        from farmd.filter import lonefence, planes, waiting
+
+        pin_dir = waiting.newest(config.pin_dir)
+        if not lonefence.is_in(pin_dir):
+            return cls()
+        put_in_place = partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir))
+        return cls(planes=planes.KernelPlanes(pin_dir), put_in_place=put_in_place)
 
 
 class FilterWriter:

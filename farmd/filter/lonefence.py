@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The fence without the filter, for a database behind a load balancer: it goes by lease and control groups alone.
+
+A new fence always waits (`farmd.filter.waiting`) until an engine puts it in place. So no fence is ever attached whose
+lease nobody renews.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Collection
+from pathlib import Path
+
+from farmd.filter import bpffs, fence, waiting
+from farmd.filter.control import OBJECT, purge
+from farmd.filter.kernel import Map, Program, load, open_pin
+
+
+class LoneFence:
+    """It goes on when this process ends."""
+
+    def __init__(self, pin_dir: Path, ifindexes: Collection[int]) -> None:
+        """Use the fence of the last run, or load one for these interfaces. Raises KernelError, OSError."""
+        if pin_dir.is_dir() and any(pin_dir.glob("link-*")):
+            purge(pin_dir)  # The filter of another delivery.
+        bpffs.prepare(pin_dir)
+        waiting.forget(pin_dir)
+        image, mark = f"fence-{hashlib.sha256(OBJECT.read_bytes()).hexdigest()}", pin_dir / waiting.IMAGE
+        self._pin_dir = pin_dir
+        self.fresh_maps = not mark.is_symlink() or str(mark.readlink()) != image
+        """A running engine does not know it, and has to hand over to one that does."""
+        if self.fresh_maps:
+            _load(waiting.folder(pin_dir), image)
+        self._table = open_pin(Map, waiting.newest(pin_dir) / "fenced")
+        self.follow(ifindexes)
+
+    def follow(self, ifindexes: Collection[int]) -> None:
+        """Fence these interfaces from now on. Raises KernelError, OSError."""
+        fence.mark(self._pin_dir, ifindexes)
+        if waiting.newest(self._pin_dir) == self._pin_dir:
+            with open_pin(Program, self._pin_dir / "fence") as program:
+                fence.put_on_marked(program, self._pin_dir)
+
+    def fence_applications(self, programs: fence.LocalPrograms) -> None:
+        """See `fence.name_programs`."""
+        fence.name_programs(self._table, programs)
+
+
+def is_in(pins: Path) -> bool:
+    """Whether this folder has a fence without a filter. False if the folder cannot be read."""
+    return os.path.exists(pins / "fence") and not os.path.exists(pins / "filter")
+
+
+def _load(folder: Path, image: str) -> None:
+    loaded = load(OBJECT, {}, ("farm_fence", "farm_renew"))
+    try:
+        # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.
+        fence.put(loaded.programs["farm_fence"], fence.LOOPBACK)
+        fence.take_away(fence.LOOPBACK)
+        folder.mkdir(mode=0o700)
+        for name in ("planes", "fenced"):
+            loaded.maps[f"farm_{name}"].pin(folder / name)
+        for name in ("fence", "renew"):
+            loaded.programs[f"farm_{name}"].pin(folder / name)
+        (folder / waiting.IMAGE).symlink_to(image)
+    finally:
+        loaded.close()
