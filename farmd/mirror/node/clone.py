@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clones a directory while it is being written. Each round copies what has changed since the previous round.
 
-The last round has to run while nothing changes. Then the clone is what the directory is at that moment.
+The last round has to run while nothing changes. Then the clone is what the directory is at that moment. Users may put
+a symlink in the place of any name meanwhile, so the source is opened only through `beneath`.
 """
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import os
@@ -19,9 +19,9 @@ from pathlib import Path
 from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import Refused
-from farmd.base.handles import scoped
+from farmd.base.handles import OpenFd, scoped
 from farmd.config.mirrorfile import IMAGE_FILE
-from farmd.mirror.datapath.beneath import remove_tree
+from farmd.mirror.datapath.beneath import UnlessGone, open_below, open_regular, remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 from farmd.mirror.resync.attributes import give_owner_and_mode
@@ -69,34 +69,45 @@ class DirectoryClone:
     def _walk(self) -> Iterator[tuple[str, os.stat_result]]:
         """Every name, a folder before what is in it. What vanishes meanwhile is left out."""
         folders = [""]
-        yield "", self._source.lstat()
+        yield "", self._source.stat()
         while folders:
             folder = folders.pop()
-            with contextlib.suppress(FileNotFoundError), os.scandir(self._source / folder) as entries:
-                for entry in entries:
-                    with contextlib.suppress(FileNotFoundError):
-                        path = os.path.join(folder, entry.name)
-                        about = entry.stat(follow_symlinks=False)
+            with UnlessGone(errno.EXDEV), self._folder(folder) as fd:
+                for name in os.listdir(fd):
+                    with UnlessGone():
+                        path, about = os.path.join(folder, name), os.lstat(name, dir_fd=fd)
                         yield path, about
                         if stat.S_ISDIR(about.st_mode):
                             folders.append(path)
 
+    def _folder(self, path: str) -> OpenFd[int]:
+        """Open a folder of the source. Raises OSError."""
+        with scoped(os.open(self._source, os.O_PATH | os.O_DIRECTORY)) as root:
+            return scoped(open_below(root, os.fsencode(path or "."), os.O_RDONLY | os.O_DIRECTORY))
+
+    def _read(self, path: str, about: os.stat_result) -> bytes | OpenFd[int] | None:
+        """Where a symlink leads, or a regular file opened. None: the name is gone, or has another type now."""
+        above, name = os.path.split(os.fsencode(path))
+        with UnlessGone(errno.EINVAL, errno.EXDEV), self._folder(os.fsdecode(above)) as folder:
+            if stat.S_ISLNK(about.st_mode):
+                return os.readlink(name, dir_fd=folder)
+            return scoped(open_regular(folder, name, os.O_RDONLY))
+        return None
+
     def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> None:
-        source, target = self._source / path, self.place / path
+        target = self.place / path
         if is_new and path:
             remove_tree(target)
-        try:
-            if stat.S_ISDIR(about.st_mode):
-                target.mkdir(exist_ok=True)
-            elif stat.S_ISLNK(about.st_mode):
-                target.unlink(missing_ok=True)
-                target.symlink_to(os.readlink(source))
-            elif stat.S_ISREG(about.st_mode):
-                _copy_file(source, target, shares=self.shares)
-            else:
-                return  # A socket or pipe: its program makes it anew.
-        except FileNotFoundError:
-            return  # It is gone; the next round sees that.
+        if stat.S_ISDIR(about.st_mode):
+            target.mkdir(exist_ok=True)
+        elif (source := self._read(path, about)) is None:
+            return  # The next round sees what is there now. A socket or pipe is made anew by its program.
+        elif isinstance(source, bytes):
+            target.unlink(missing_ok=True)
+            target.symlink_to(os.fsdecode(source))
+        else:
+            with source as old:
+                _copy_contents(old, target, shares=self.shares)
         with scoped(os.open(target, os.O_PATH | os.O_NOFOLLOW)) as fd:
             give_owner_and_mode(fd, about)
 
@@ -114,7 +125,8 @@ class ImageClone(DirectoryClone):
         source, target = self._source / IMAGE_FILE, self.place / IMAGE_FILE
         pieces, self.written = sorted(self.written), set()
         if self.shares:
-            _copy_file(source, target, shares=True)
+            with scoped(os.open(source, os.O_RDONLY)) as old:
+                _copy_contents(old, target, shares=True)
             return
         is_new = not target.exists()
         with scoped(os.open(source, os.O_RDONLY)) as old, scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
@@ -172,18 +184,18 @@ def _is_one_file_system(source: Path, place: Path) -> bool:
     return btrfs.file_system(source) == btrfs.file_system(place)
 
 
-def _copy_file(source: Path, target: Path, *, shares: bool) -> None:
-    """With `shares`, share the source's blocks. Otherwise write only blocks that differ, so that holes stay holes."""
-    with source.open("rb", buffering=0) as old, open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
+def _copy_contents(old: int, target: Path, *, shares: bool) -> None:
+    """With `shares`, share the blocks of `old`. Otherwise write only blocks that differ, so that holes stay holes."""
+    with open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
             new.truncate(0)  # FICLONE does not shorten its target.
-            if btrfs.has(old.fileno()):
-                btrfs.set_in_place(new.fileno(), btrfs.is_in_place(old.fileno()))
-            fcntl.ioctl(new, FICLONE, old.fileno())
+            if btrfs.has(old):
+                btrfs.set_in_place(new.fileno(), btrfs.is_in_place(old))
+            fcntl.ioctl(new, FICLONE, old)
             return
-        size, at = os.fstat(old.fileno()).st_size, 0
+        size, at = os.fstat(old).st_size, 0
         new.truncate(size)
-        while data := os.pread(old.fileno(), _BLOCK_BYTES, at):
+        while data := os.pread(old, _BLOCK_BYTES, at):
             if data != os.pread(new.fileno(), len(data), at):
                 os.pwrite(new.fileno(), data, at)
             at += len(data)
