@@ -13,9 +13,10 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from farmd.base.clock import seconds_until
+from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
+from farmd.base.lineformat import opened, request_line
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
@@ -63,7 +64,7 @@ class StandbyTrial:
             step = f"Write a script {own} on both servers that starts the application and tests it"
             raise NotFound(name, "nothing says how to start it on a clone of its data", step)
         wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
-        replace_file(self._folder / TRIAL_WANTED, json.dumps(wanted).encode())
+        replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True
         self._asked.set()
 
@@ -115,10 +116,13 @@ class StandbyTrial:
         """The last result; a good one that never was if there is none."""
         name = self._keeper.config.name
         with suppress(OSError, ValueError):
-            found = json.loads((self._folder / TRIAL_RESULT).read_text())
+            file = self._folder / TRIAL_RESULT
+            found = opened(json.loads(file.read_text()))
+            if isinstance(found, FarmError):
+                found = {"good": False, "said": f"{found.subject}: {found.cause}"}
             text = f"{name} did not start on a clone of its standby's copy: {found['said']}"
             if found["good"]:
                 took = f"answered after {found['seconds']:.1f} s"
                 text = f"{name} started on a clone of its standby's copy and {took}: {found['said']}"
-            return TrialData(at=found["at"], good=found["good"], text=text, running=False)
+            return TrialData(at=utc_of_s(file.stat().st_mtime), good=found["good"], text=text, running=False)
         return TrialData(at="", good=True, text="", running=False)

@@ -77,13 +77,13 @@ class RegisterServer:
         number = 0
         try:
             request = json.loads(line)
-            number, ask = request["n"], read_ask(request)
+            number, ask = request.get("n", 0), read_ask(request)
             if self._only_nodes:
                 self._check_caller(tls, ask)
             return number, answer_data(self._disk.answer(ask))
         except FarmError as error:
             return number, error
-        except (ValueError, LookupError, TypeError, RecursionError, OSError) as error:
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OSError) as error:
             return number, FarmError("the register", reason_and_file(error), "Mend that, then try again")
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:

@@ -23,8 +23,9 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.errors import FarmError, Refused
 from farmd.base.handles import scoped
+from farmd.base.lineformat import opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.node import trial
 from farmd.mirror.node.clone import ImageClone
@@ -77,7 +78,7 @@ def want(node: MirrorNode, script: str, **environment: str) -> subprocess.Popen[
     """What farmd does."""
     folder = node.state / "m"
     wanted = {"script": script, "within_s": 60, "environment": {"PATH": os.environ["PATH"], **environment}}
-    (folder / TRIAL_WANTED).write_text(json.dumps(wanted))
+    (folder / TRIAL_WANTED).write_bytes(request_line("trial", 1, wanted))
     return tidy(node)
 
 
@@ -91,8 +92,8 @@ def result(node: MirrorNode, process: subprocess.Popen[bytes]) -> dict[str, Any]
     assert process.wait(DEADLINE_S) == 0
     assert not list(node.home.glob(".*.farmd-trial"))
     assert not (node.state / "m" / TRIAL_RUNNING).exists()
-    told: dict[str, Any] = json.loads((node.state / "m" / TRIAL_RESULT).read_text())
-    return told
+    told = opened(json.loads((node.state / "m" / TRIAL_RESULT).read_text()))
+    return {"good": False, "said": f"{told.subject}: {told.cause}"} if isinstance(told, FarmError) else told
 
 
 def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_room() -> None:
@@ -120,7 +121,7 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         process.wait()
         assert place.exists()
         told = result(nodes.two, tidy(nodes.two))
-        assert (told["good"], told["said"]) == (False, "the trial was interrupted")
+        assert (told["good"], told["said"]) == (False, "the trial: it was interrupted")
 
         told = result(nodes.two, want(nodes.two, "no first line with #!"))
         assert told["said"] == "the sandbox cannot run the script: /tmp/trial: Exec format error"

@@ -17,6 +17,7 @@ import pytest
 
 from farmd.base.clock import seconds_until
 from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.lineformat import answer_line
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.config.module import ModuleConfig
 from farmd.config.modulefile import parse_module
@@ -31,7 +32,8 @@ nodes = ["node1", "node2"]
 directories = ["/srv/db"]
 services = ["{service}"]
 """
-ENDED = {"at": "2026-08-01T03:30:02.000Z", "good": True, "seconds": 1.25, "said": "42 rows", "paused_ms": 20}
+AT = "2026-08-01T03:30:02.000Z"
+ENDED = {"good": True, "seconds": 1.25, "said": "42 rows", "paused_ms": 20}
 
 
 def keeper_of(config: ModuleConfig) -> Any:
@@ -60,7 +62,8 @@ class TrialStage(PlainProcesses):
         if self.crashes:
             self.crashes -= 1
             return
-        (self.folder / TRIAL_RESULT).write_text(json.dumps(self.ended))
+        (self.folder / TRIAL_RESULT).write_bytes(answer_line(1, self.ended))
+        os.utime(self.folder / TRIAL_RESULT, (datetime.fromisoformat(AT).timestamp(),) * 2)
         (self.folder / TRIAL_RUNNING).unlink()
 
     async def last_words(self, _: LastingProcess) -> str | None:
@@ -93,7 +96,7 @@ def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
         runs = asyncio.create_task(stage.trial.run())
         text = "started on a clone of its standby's copy and answered after 1.2 s: 42 rows"
         assert await stage.told.get() == ("module.trial_passed", text)
-        assert stage.trial.last == {"at": ENDED["at"], "good": True, "text": f"db {text}", "running": False}
+        assert stage.trial.last == {"at": AT, "good": True, "text": f"db {text}", "running": False}
 
         stage.ended |= {"good": False, "said": "FATAL: no"}
         stage.trial.begin()
@@ -230,6 +233,28 @@ def test_a_clone_deletes_nothing_through_a_link_that_has_replaced_a_folder(tmp_p
 
     assert (clone.place / "folder").readlink() == outside
     assert (outside / "file").read_text() == "text"
+
+
+@pytest.mark.parametrize("swapped", ["folder", "folder/file", "pipe"])
+def test_a_clone_reads_nothing_outside_if_a_user_swaps_a_name_under_it(tmp_path: Path, swapped: str) -> None:
+    source, outside = tmp_path / "source", tmp_path / "outside"
+    for top, text in ((source, "rows"), (outside, "secret")):
+        (top / "folder").mkdir(parents=True)
+        (top / "folder/file").write_text(text)
+
+    class Overtaken(DirectoryClone):
+        def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> None:
+            if path == "folder/file" and swapped == "pipe":
+                (source / path).unlink()
+                os.mkfifo(source / path)
+            elif path == "folder/file":
+                (source / swapped).rename(tmp_path / "away")
+                (source / swapped).symlink_to(outside / swapped)
+            super()._copy(path, about, is_new=is_new)
+
+    Overtaken(source, tmp_path / "place").follow()
+
+    assert not (tmp_path / "place/folder/file").exists()
 
 
 def test_a_clone_keeps_the_files_that_moved_into_a_new_folder_of_the_same_name(

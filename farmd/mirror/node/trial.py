@@ -22,14 +22,12 @@ import time
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
 
-from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
+from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, reason_and_file
 from farmd.base.handles import scoped
 from farmd.base.line import Line
-from farmd.base.lineformat import opened, request_line
+from farmd.base.lineformat import Message, answer_line, opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.covers import backing
@@ -48,6 +46,7 @@ _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
+_AGAIN = "Try again"
 _START_SANDBOX = (
     *("setpriv", "--pdeathsig", "KILL"),
     *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
@@ -57,29 +56,32 @@ _START_SANDBOX = (
 
 
 def main() -> None:
-    """Run the trial if farmd has asked for one. Remove all clones, and write the result."""
+    """Run the trial if farmd has asked for one. Remove all clones, and write the result.
+
+    Request and result are lines of `farmd.base.lineformat`. They lie in files, because either process may end first.
+    """
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)
     lock = os.open(folder / "trial.lock", os.O_RDWR | os.O_CREAT, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)  # The lock is held until this process ends.
     wanted, running = folder / TRIAL_WANTED, folder / TRIAL_RUNNING
     _throw_away(config)
-    result: dict[str, Any] = {"good": False, "seconds": 0.0, "said": "the trial was interrupted"}
+    result: Message | FarmError = FarmError("the trial", "it was interrupted", _AGAIN)
     if wanted.exists():
         wanted.rename(running)
         try:
             result = _try(folder, config, json.loads(running.read_text()))
-        except (FarmError, OSError) as error:
-            result["said"] = (
-                f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else reason_and_file(error)
-            )
+        except FarmError as error:
+            result = error
+        except OSError as error:
+            result = KernelError("the trial", reason_and_file(error), _AGAIN)
         _throw_away(config)
     if running.exists():
-        replace_file(folder / TRIAL_RESULT, json.dumps({"at": utc_text(), **result}).encode())
+        replace_file(folder / TRIAL_RESULT, answer_line(1, result))
         running.unlink()
 
 
-def _try(folder: Path, config: MirrorConfig, wanted: dict[str, Any]) -> dict[str, Any]:
+def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
     clones = [
         (ImageClone if each.image_bytes else DirectoryClone)(backing(folder, each), beside(each, _CLONE))
         for each in config.directories
