@@ -137,6 +137,7 @@ class Pair:
         """Mount, alone."""
         wanted = {"backing": str(self.backing), "mount_point": str(self.mount)} | self.settings | settings
         self.primary.do("mount", settings=wanted, log={"path": str(self.journal), "mirror": MIRROR.hex()})
+        self.primary.do("may-forget", number=sys.maxsize)  # There is no agent that would answer each `disks-synced`.
 
     def join(
         self,

@@ -140,7 +140,7 @@ def test_a_peer_whose_disk_is_slow_holds_changes_up_and_is_not_lost(tmp_path: Pa
                 writer.join(30)
                 assert (writer.is_alive(), writer.error) == (False, None)
                 assert pair.primary.do("stats")["stats"]["stalls"] == 1
-        assert pair.primary.events == []
+        assert [event for event in pair.primary.events if event["type"] != "disks-synced"] == []
 
 
 @contextmanager

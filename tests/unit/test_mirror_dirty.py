@@ -391,7 +391,7 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
     monkeypatch.setattr(logkeeper, "_WAIT_S", 0.05)
     path = SlowEvents()
     clear(tmp_path / "journal", MIRROR)
-    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), tmp_path / "journal", MIRROR, print, pytest.fail)
+    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), tmp_path / "journal", MIRROR, print, pytest.fail, print)
     path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"))
     with pytest.raises(KernelError, match="does not answer"):
         keeper.take()
@@ -413,7 +413,7 @@ def test_nothing_of_a_damaged_journal_is_believed_later(tmp_path: Path, logs_uns
     for _ in range(2):  # Both halves.
         clear(file := tmp_path / "journal", MIRROR)
     keeper = logkeeper.LogKeeper(
-        cast(MirrorFileSystem, path), file, other, print, pytest.fail, logs_unsynced=logs_unsynced
+        cast(MirrorFileSystem, path), file, other, print, pytest.fail, print, logs_unsynced=logs_unsynced
     )
     with keeper.changing() as log:
         log.received_is_synced()
@@ -433,7 +433,7 @@ def test_nobody_waits_for_a_log_whose_disk_has_failed(tmp_path: Path, monkeypatc
     path, failed = SlowEvents(), threading.Event()
     path.is_stuck = False
     clear(file := tmp_path / "journal", MIRROR)
-    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set())
+    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
     with monkeypatch.context() as broken:
         broken.setattr(JournalFile, "append", fail)
         path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"), waits=True)

@@ -45,15 +45,15 @@ class LogKeeper:
         mirror: bytes,
         tell: Callable[[DataEvent], None],
         failed: Callable[[str], None],
+        synced: Callable[[int], None],
         *,
         logs_unsynced: bool = False,
-        synced: Callable[[int], None] | None = None,
     ) -> None:
         """Read the journal and start the threads. A damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `logs_unsynced`: the journal says "everything" only because of `ActivityLog.log_unsynced`.
-        `synced` gets a number when both disks are synced; the log then waits for `may_forget`. None: it does not wait.
+        `synced` gets a number when both disks are synced; the log then waits for `may_forget`.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
@@ -187,7 +187,7 @@ class LogKeeper:
         Raises KernelError if the peer is lost first.
         """
         number = next(self._sync_numbers)
-        if self._synced is not None and has_peer():
+        if has_peer():
             self._synced(number)
             while self._may_forget < number and has_peer() and not self._over.wait(_TALLY_POLL_S):
                 pass

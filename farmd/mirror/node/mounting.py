@@ -109,9 +109,8 @@ class Mounting:
                 bytes.fromhex(log["mirror"]),
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
+                synced=self._tell_synced,
                 logs_unsynced=bool(log.get("logs_unsynced")),
-                # Tests mount without an agent, so nobody would order `may-forget`.
-                synced=self._tell_synced if log.get("has_tally") else None,
             )
         except BaseException:
             fs.unmount(force=True)

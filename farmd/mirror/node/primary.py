@@ -116,7 +116,7 @@ class PrimarySide:
         journal = self._journal
         log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.logs_unsynced}
         try:
-            await child.do("mount", settings=settings, log=log | {"has_tally": True})
+            await child.do("mount", settings=settings, log=log)
         except FarmError:
             await child.end()
             directories.clear(self._config, self._folder)  # it may have died with some directories mounted
