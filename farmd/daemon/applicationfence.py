@@ -49,7 +49,7 @@ class ApplicationFence(Part):
         for keeper in self._keepers:
             if self._asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: systemd is slow.
                 self._asked[keeper] = keeper.since, keeper.serving
-                self._folders |= await _folders_of(unit for unit in keeper.config.units if unit not in self._folders)
+                await self._find_folders(keeper)
         with suppress(FarmError):  # Without control groups no script runs, and no check differs from a client.
             folders = (*self._folders.values(), *(keeper.scripts.group.path for keeper in self._keepers))
             return LocalPrograms(
@@ -59,6 +59,15 @@ class ApplicationFence(Part):
                 frozenset(group for group, keeper in self._by_group.items() if _may_start(keeper)),
             )
         return LocalPrograms()
+
+    async def _find_folders(self, keeper: ModuleKeeper) -> None:
+        """Note the control groups of the module's units that run. If systemd fails, the next look asks again."""
+        for unit in set(keeper.config.units) - self._folders.keys():
+            try:
+                if group := (await systemd.show(unit)).cgroup.strip("/"):
+                    self._folders[unit] = cgroups.mount() / group
+            except FarmError:
+                self._asked.pop(keeper, None)
 
 
 def _may_start(keeper: ModuleKeeper) -> bool:
@@ -76,13 +85,3 @@ def _id_of(folder: Path) -> int:
         return folder.stat().st_ino
     except OSError:
         return 0
-
-
-async def _folders_of(units: Iterable[str]) -> dict[str, Path]:
-    """The control groups of those units that run."""
-    found = {}
-    for unit in units:
-        with suppress(FarmError):  # If systemd fails, the unit is still fenced at its VIP.
-            if group := (await systemd.show(unit)).cgroup.strip("/"):
-                found[unit] = cgroups.mount() / group
-    return found

@@ -29,7 +29,8 @@ _SHOWN_S = 10.0
 _AT_ONCE = 64
 _PACKET_BYTES = 2048
 _UDP_BYTES = 8
-_STEP = "Switch that server off, or run `systemctl disable --now farmd farm-engine` there"
+_MAYBE = "It may be a clone, or somebody may replay heartbeats with that address"
+_STEP = "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there"
 
 
 class CloneWatch(Part):
@@ -75,7 +76,7 @@ class CloneWatch(Part):
                 yield ear
 
     def _heard(self, ear: socket.socket) -> set[str]:
-        """A sentence for each sender that knows the cluster's key."""
+        """A sentence for each foreign address that sends a member's heartbeats. It may only replay them."""
         found = set()
         known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
         with suppress(OSError):  # Nothing more is there.
@@ -86,5 +87,5 @@ class CloneWatch(Part):
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
                 if source not in known and opened == Dropped(DropReason.MISNUMBERED):
                     name = self._names[sender_of(datagram)]
-                    found.add(f"{source} sends as {name}, which has another address: it is ignored. It may be a clone")
+                    found.add(f"{source} sends as {name}, which has another address: it is ignored. {_MAYBE}")
         return found

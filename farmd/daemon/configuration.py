@@ -105,7 +105,7 @@ class ConfigurationKeeper:
         nothing: a server whose address has changed renews its certificate.
         """
         self.unfit: tuple[RevisionRank, str] | None = None
-        """A revision that this server could not take, and why; "" if it removes this server: nobody can mend that."""
+        """A revision that this server could not take, and the reason. The reason is "" if it removes this server."""
         self.behind: dict[Member, str] = {}
         """Other servers that said that they cannot take a revision, and why."""
         self.reloaded: Mapping[RevisionRank, ClusterFiles] = {}  # See `inforce.reloaded`.

@@ -35,7 +35,7 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class ModuleQuestion:
-    """What a path below `MODULE_PATH` asks. Only the ready primary of a mirror has clients, so that is one question."""
+    """What a path below `MODULE_PATH` asks. `/primary` asks the same as the path without a role."""
 
     name: str
     is_for_secondary: bool
@@ -78,7 +78,8 @@ def judge_module(
     if asked.is_for_secondary:
         return Health((here.state, here.readiness) == (ModuleState.SECOND, Readiness.READY), state)
     rules = [rule for rule in config.rules if config.groups[rule.group].name == asked.name]
-    # The view knows who has the clients, also while farmd starts again. But a single owner knows first that it failed.
+    # The view knows who has the clients, also while farmd starts again. But if a module that runs on one node fails,
+    # its keeper knows that before the view does.
     if rules and not (here.serving is False and asked.name in config.single):
         return judge(config, report, now_ns, rules, served)
     return Health(True, state) if here.serving else Health(False, f"{state}, and serves no clients there")

@@ -330,7 +330,10 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
 
 
 def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
-    """Remove VIPs that this host must not have, and add those it must have. `BalancerFence` does the rest."""
+    """Remove VIPs that this host must not have, and add those it must have.
+
+    `BalancerFence` removes an old filter and loads the fence.
+    """
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
     with suppress(KernelError):  # `HostKeeper` tries again.

@@ -21,9 +21,13 @@ def delivery() -> Finding:
 def fence(is_in_place: bool, running: bool) -> Finding:
     """A node with a database needs the kernel's fence."""
     if is_in_place:
-        return ok("fence", "without a lease the kernel lets nothing of a database leave this server")
+        return ok(
+            "fence", "without a lease the kernel lets nothing of a database's services leave by the farm's interfaces"
+        )
     if not running:
         return ok("fence", "the kernel has no fence yet; farmd loads it when it starts")
+    if os.geteuid() != 0:
+        return warn("fence", "only root can see whether the kernel has a fence", "Run `farmctl doctor` as root")
     text = "the kernel has no fence: if this server hangs, its database may go on answering"
     return warn("fence", text, "`farmctl status` says why")
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
 
-The fence is attached also on nodes that have no such group now. It then lets everything pass after a few loads.
+A node with a filter has the fence also while it has no such group. The fence then passes all after a few loads.
 On lo it is attached only while the farm has such a group, because other programs send much through lo.
 """
 

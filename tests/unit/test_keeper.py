@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -443,6 +443,23 @@ def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleKeep
         keeper.note_others(can=keeper.machine.others_can)
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
     assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
+
+
+def test_the_fence_asks_again_if_systemd_has_failed(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Behind a balancer the kernel knows a database only by its control group."""
+    show = AsyncMock(side_effect=[FarmError("systemd", "no answer", "Wait"), MagicMock(cgroup=""), AssertionError])
+    monkeypatch.setattr(systemd, "show", show)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        fence = ApplicationFence(farms.config(), [keeper], lambda _: None)
+        for _ in range(3):
+            await fence.programs()
+
+    asyncio.run(story())
+    assert show.call_count == 2
 
 
 def test_the_fence_knows_farmd_and_when_a_database_starts(
