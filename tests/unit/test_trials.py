@@ -206,6 +206,9 @@ def test_clones_on_one_disk_need_room_for_all_of_them(tmp_path: Path, monkeypatc
     check_room(clones[:1])
     with pytest.raises(Refused, match="a second copy needs"):
         check_room(clones)
+    room.f_blocks = 1 << 30
+    with pytest.raises(Refused, match="less than 5% of this disk is free"):
+        check_room(clones[:1])
 
 
 def contents(folder: Path) -> dict[str, Any]:

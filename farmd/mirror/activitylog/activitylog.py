@@ -25,8 +25,10 @@ from typing import Protocol
 from farmd.mirror.activitylog.extents import Bitmap, EverythingMark, Extent, ExtentKind, LastSeen, Line, Mark, Place
 from farmd.model.transitions import ANY, Transitions
 
-_ONE_BIT = frozenset({ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.NAME})
-"""For extents of these kinds, a fine event would say no more than the coarse event does."""
+_COARSE_IS_EXACT = frozenset({ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.NAME})
+"""For extents of these kinds, a fine event would say no more than the coarse event does.
+
+Not so for NAMES: fine events say which of its names and small files change."""
 
 
 class ExtentState(StrEnum):
@@ -161,7 +163,7 @@ class ActivityLog:
             return
         self._note(extent, where)
         self._hot.add(extent)
-        if not self._paired and extent.kind in _ONE_BIT:
+        if not self._paired and extent.kind in _COARSE_IS_EXACT:
             self._fine[extent] = 1
         mark = self._written.marks.get(extent)
         if mark is None or not mark.compare:
@@ -282,7 +284,7 @@ class ActivityLog:
         unknown = self._logs_unsynced or self._everything is not None
         copy = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
         for extent in self._last_event:
-            mark = Mark(extent, self._marked_blocks(extent), self._is_suspect(extent))
+            mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
             if mark.mask or mark.compare:
                 copy.marks[extent] = mark
         self._written = Bitmap()
@@ -359,12 +361,12 @@ class ActivityLog:
             | self._sending.suspect.get(extent, 0)
         )
 
-    def _is_suspect(self, extent: Extent) -> bool:
+    def _has_coarse_mark(self, extent: Extent) -> bool:
         return extent in self._hot or extent in self._suspect or extent in self._sending.suspect
 
     def _update(self, extent: Extent) -> None:
         """Write the current mark of `extent` to the journal. Drop the extent if none of its blocks may differ."""
-        mark = Mark(extent, self._marked_blocks(extent), self._is_suspect(extent))
+        mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
         if mark.mask or mark.compare:
             if self._written.marks.get(extent) != mark:
                 self._write(mark)

@@ -122,18 +122,16 @@ class ImageClone(DirectoryClone):
 
     def follow(self) -> None:
         """One round. Raises OSError."""
-        source, target = self._source / IMAGE_FILE, self.place / IMAGE_FILE
-        pieces, self.written = sorted(self.written), set()
-        if self.shares:
-            with scoped(os.open(source, os.O_RDONLY)) as old:
+        target, pieces, self.written = self.place / IMAGE_FILE, sorted(self.written), set()
+        with self._folder("") as folder, scoped(open_regular(folder, os.fsencode(IMAGE_FILE), os.O_RDONLY)) as old:
+            if self.shares:
                 _copy_contents(old, target, shares=True)
-            return
-        is_new = not target.exists()
-        with scoped(os.open(source, os.O_RDONLY)) as old, scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
-            size = os.fstat(old).st_size
-            os.ftruncate(new, size)
-            changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
-            _copy_pieces(old, new, _pieces_with_data(old) if is_new else changed)
+                return
+            is_new, size = not target.exists(), os.fstat(old).st_size
+            with scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
+                os.ftruncate(new, size)
+                changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
+                _copy_pieces(old, new, _pieces_with_data(old) if is_new else changed)
 
 
 def _pieces_with_data(fd: int) -> Iterator[int]:
@@ -170,9 +168,11 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         needed[device] += clone.needs_bytes
         disk = os.statvfs(clone.place)
         room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
+        if room < 0:  # Also a clone that shares blocks needs room for what the trial writes.
+            raise Refused(str(clone.place.parent), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
         if room < needed[device]:
             size = needed[device] / 1e9
-            cause = f"a second copy needs {size:.1f} GB beside it, and {max(room, 0) / 1e9:.1f} GB can be used"
+            cause = f"a second copy needs {size:.1f} GB beside it, and {room / 1e9:.1f} GB can be used"
             step = "Make room, or keep the directory and the folder above it on one XFS or Btrfs: no room is needed"
             raise Refused(str(clone.place.parent), cause, step)
 

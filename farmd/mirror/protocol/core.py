@@ -201,7 +201,7 @@ class MirrorCore:
             case LocalFailure():
                 self._on_failure(event.cause)
             case CopyIsIntact():
-                target.on_restored(self._state, event)
+                target.on_copy_intact(self._state, event)
             case CopyTouched():
                 target.on_touched(self._state, event.path)
             case DiskSpace():

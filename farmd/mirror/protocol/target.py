@@ -88,11 +88,11 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
         claims.claim_register(state, now_ns, ClaimReason.START)
 
 
-def on_restored(state: MirrorState, event: CopyIsIntact) -> None:
-    """This copy is consistent: a resync had not changed it yet, or the agent has restored it from its snapshot.
+def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
+    """This copy is consistent: a resync had not changed it yet, or the agent took it back from its snapshot.
 
     The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
-    that was restored from a snapshot, so the next resync of such a copy compares everything.
+    that the agent took back, so the next resync of such a copy compares everything.
     The tally goes back, too. Otherwise a node that is behind (rule 10 in `core`) would keep the primary's tally, which
     it took as target, and no longer look behind.
     """
