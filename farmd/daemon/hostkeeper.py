@@ -102,6 +102,8 @@ class HostKeeper(Part):
         rivals = asyncio.create_task(self._rivals.run(), name="rivals")
         try:
             while True:
+                if rivals.done():
+                    rivals.result()  # If it failed, the daemon reports the error and runs this part again.
                 with suppress(FarmError):
                     await self._look()
                 with suppress(TimeoutError):
@@ -112,6 +114,7 @@ class HostKeeper(Part):
             rivals.cancel()
             news.close()
             self._stop_listening()
+            self._good = None  # The next run must open those sockets again.
 
     async def show(self) -> PartStatus:
         """Every rule and whether its clients are served here; all that is wrong with this host."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Mapping
 from enum import StrEnum
@@ -121,6 +122,9 @@ class Daemon:
                         str(self._config_path), cause, "To take it out run `farmctl leave`, then move the file away"
                     )
                 self.farm.check(newest, there or {}, view)
+            if (folder := self.server.api_socket.parent).exists() and not os.access(folder, os.W_OK):
+                cause = "it is read-only, so farmd could not make its sockets when it starts again"
+                raise Refused(str(folder), cause, "Make it writable, then reload again")
         except FarmError as error:
             self.tell("config.rejected", str(error))
             raise

@@ -22,6 +22,7 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
+from farmd.config import farmfile
 from farmd.daemon import main
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import purge
@@ -194,6 +195,18 @@ def test_a_reload_does_not_end_a_server_whose_disk_takes_nothing_any_more(tmp_pa
             assert engine_of(config) == engine
         finally:
             subprocess.run(["umount", "--lazy", state], check=True)
+
+
+def test_a_reload_is_refused_if_the_next_farmd_could_not_make_its_sockets(tmp_path: Path) -> None:
+    with farmd(tmp_path) as client:
+        until("it serves", lambda: serves(client))
+        folder = farmfile.load(tmp_path / "farm.toml").api_socket.parent
+        subprocess.run(["mount", "--bind", "--read-only", folder, folder], check=True)
+        try:
+            with pytest.raises(FarmError, match="it is read-only"):
+                client.reload()
+        finally:
+            subprocess.run(["umount", "--lazy", folder], check=True)
 
 
 def test_farmd_goes_on_when_no_process_can_be_started(tmp_path: Path) -> None:

@@ -168,6 +168,22 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     assert not is_deaf_after(30, up), "the frames do come, but the bridge takes them"
 
 
+@pytest.mark.parametrize("failing", ["look", "rivals"])
+def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
+    monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    """Its sockets hold the VIPs' multicast groups. Without them a switch that snoops brings no IPv6 client here."""
+    keeper = HostKeeper(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
+    keeper._good, surprise = MagicMock(), OSError("no descriptor")
+    monkeypatch.setattr(keeper, "_look", AsyncMock(side_effect=surprise if failing == "look" else None))
+    monkeypatch.setattr(keeper._rivals, "run", AsyncMock(side_effect=surprise))
+
+    with pytest.raises(OSError, match="no descriptor"):
+        asyncio.run(asyncio.wait_for(keeper.run(), 30))
+
+    assert keeper._good is None, "the next look would take the host for set up"
+
+
 def test_a_deaf_node_names_every_way_out() -> None:
     keeper = HostKeeper(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
     keeper._is_deaf = True

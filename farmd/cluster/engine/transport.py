@@ -205,6 +205,7 @@ def _open(address: str, port: int) -> socket.socket:
         raise KernelError(
             f"membership socket {address} port {port}",
             reason(error),
-            "See who uses the port with `ss -ulnp`, or give the farm another `port` in farm.toml",
+            "See who uses the port with `ss -ulnp`. An older engine of this farm ends by itself within 90 s. "
+            "For another program, give the farm another `port` in farm.toml",
         ) from error
     return own
