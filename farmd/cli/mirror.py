@@ -227,7 +227,7 @@ def demote(session: Session, name: NameArgument, force: ForceOption = False) -> 
 
 @verb(any_node=True)
 def swap(session: Session, name: NameArgument, force: ForceOption = False) -> None:
-    """On the primary: make the other node primary instead. Nothing is lost."""
+    """On the primary: make the other node primary instead. Nothing is lost, unless --force leaves a hanging disk."""
     _order(session, name, "swap", {"force": force})
     client = _client(session)
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):

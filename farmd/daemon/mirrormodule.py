@@ -284,7 +284,7 @@ class MirrorModule:
         refusal = None
         try:
             # The application has ended: another process with open files there must not keep the module from serving.
-            body = {"force": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
+            body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
             await self._mirrors.order(self._mirror.name, verb, body)
         except FarmError as error:
             refusal = Obstacle(error.cause, step_after_refusal(self._mirror.name, error))

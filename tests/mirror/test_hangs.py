@@ -159,7 +159,9 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
             waiting = program.submit(write, one.wal / "never committed", b"x")
             if by == "swap":
                 one.wait("told of it", lambda status: "swap m --force" in status["trouble"])
-                one.ctl("swap", "--force")
+                for verb in ("swap", "demote", "stop"):
+                    assert "With --force" in one.refused(verb)
+                assert "the last writes may be missing" in one.ctl("swap", "--force")["text"]
             takes_over(nodes, waiting)
             assert is_covered(one.places["wal"])
             assert "disk hangs" in one.refused("promote", "--accept", "inconsistent")

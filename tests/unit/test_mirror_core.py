@@ -318,13 +318,33 @@ def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_wait
     assert TargetReady in _said(node.handle(0, asked))
 
 
-@pytest.mark.parametrize("order", [Demote(), Demote(handover=True), Stop()])
+@pytest.mark.parametrize("order", [Demote(force=True), Demote(handover=True, force=True), Stop(force=True)])
 @pytest.mark.parametrize("is_known", [True, False], ids=["ordered in a hang", "a hang after the order"])
-def test_an_order_to_resign_does_not_wait_for_a_hanging_disk(order: Demote | Stop, is_known: bool) -> None:
+def test_a_forced_order_to_resign_does_not_wait_for_a_hanging_disk(order: Demote | Stop, is_known: bool) -> None:
     node, events = _synced(), (DiskHangs("it hangs"), Ordered(order))
     commands = [each for event in events[:: 1 if is_known else -1] for each in node.handle(0, event)]
     assert OrderDone(order) in commands
-    assert SendToPeer(1, Resigned(node.record.generation, order == Demote(handover=True))) in commands
+    assert SendToPeer(1, Resigned(node.record.generation, order == Demote(True, True))) in commands
+
+
+@pytest.mark.parametrize("order", [Demote(), Demote(handover=True), Stop()])
+@pytest.mark.parametrize("is_known", [True, False], ids=["ordered in a hang", "a hang after the order"])
+@pytest.mark.parametrize("end", ["answers", "overdue", "forced"])
+def test_a_plain_order_to_resign_waits_for_a_hanging_disk(order: Demote | Stop, is_known: bool, end: str) -> None:
+    """The disk may only be busy, and the peer may lack writes until the checkpoint."""
+    node, events = _synced(), (DiskHangs("it hangs"), Ordered(order))
+    commands = [each for event in events[:: 1 if is_known else -1] for each in node.handle(0, event)]
+    assert Resigned not in _said(commands)
+    if end == "answers":
+        node.handle(0, DiskHangs(""))
+        assert Checkpoint in _kinds(node.handle(0, ServingEnded()))
+        assert OrderDone(order) in node.handle(0, CheckpointEnded(1))
+    elif end == "overdue":
+        assert OrderDone(order) in node.handle(0, DiskHangs("it hangs", is_overdue=True))
+    else:
+        commands = node.handle(0, Ordered(forced := Demote(handover=True, force=True)))
+        assert OrderDone(forced) in commands
+        assert "by force" in _refusal(commands)
 
 
 def _resyncs(commands: list[Command]) -> bool:

@@ -87,7 +87,7 @@ class AgentCalls:
         here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
-            await self._carry_out("swap", {"force": force})
+            await self._carry_out("swap", {"force": force, "lossless": True})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
         if verb in ("swap", "verify", "diff"):
@@ -116,12 +116,15 @@ class AgentCalls:
     async def _give_to_core(self, verb: str, body: Message) -> Message:
         agent, order = self._agent, self._order(verb, body)
         if isinstance(order, Demote | Stop):
+            if agent.hanging_disk and agent.primary.data_path_pid and not order.force:
+                step = f"Try again when the disk answers. With --force this node does not wait for it: {_MAY_LACK}"
+                raise Refused(verb, agent.hanging_disk, step)
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
         if isinstance(order, Promote):
             order = await self._prepared(order)
-        was_primary = agent.core.phase is MirrorPhase.PRIMARY
+        was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
         if isinstance(order, ResyncOrder) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise Refused(verb, f"{cause}, so this copy cannot be read", "`farmctl mirror status` says how to go on")
         try:
@@ -132,6 +135,8 @@ class AgentCalls:
             raise
         if isinstance(order, ResyncOrder):  # Else the failures of earlier resyncs would pass for those of this one.
             agent.trouble, agent.resync.failures_for_room = "", 0
+        if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
+            return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
     async def _prepared(self, order: Promote) -> Promote:
@@ -196,7 +201,9 @@ class AgentCalls:
                     raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
                 return Promote(Accept[word])
             case "demote" | "swap" | "stop":
-                return Stop() if verb == "stop" else Demote(handover=verb == "swap")
+                # With `lossless`, `force` only ends the use of open files. farmd gives its own orders so.
+                force = bool(body.get("force")) and not body.get("lossless")
+                return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":
                 return GiveUp() if body.get("give_up") else ResyncOrder()
         raise BadRequest(verb, "there is no such order", f"The orders are {', '.join(_DONE)}")
@@ -219,6 +226,7 @@ class AgentCalls:
 
 _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
 """For each of these orders, the message that asks the peer to hand over."""
+_MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
 _DONE = {
     "promote": "this node is primary; the directory can be written",

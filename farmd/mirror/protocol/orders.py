@@ -40,6 +40,8 @@ class Demote:
     """Resign as primary. If the copies were in sync, they stay so. `handover`: the peer becomes primary."""
 
     handover: bool = False
+    force: bool = False
+    """Do not wait for a disk that hangs. The copies are then as after a crash."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,9 @@ class GiveUp:
 @dataclass(frozen=True, slots=True)
 class Stop:
     """Stop this node's agent. A primary resigns first."""
+
+    force: bool = False
+    """See `Demote`."""
 
 
 Order = Promote | Demote | ResyncOrder | VerifyOrder | GiveUp | Stop

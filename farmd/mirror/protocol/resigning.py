@@ -4,7 +4,8 @@
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 
-A primary whose disk hangs can make nothing durable. It steps down instead, and its copy is then as after a crash.
+A primary whose disk hangs can make nothing durable, so an order waits for the disk, which may only be busy. With
+`force`, or when the hang is overdue, the primary steps down instead. The copies are then as after a crash.
 """
 
 from __future__ import annotations
@@ -27,7 +28,11 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     """Begin to resign, or refuse that."""
-    if isinstance(order, Stop):
+    if order.force and state.disk_hangs and (waiting := state.resign_order) is not None and waiting is not order:
+        state.refuse(waiting, refusals.wrong_role("resign", "leaving its disk by force", "See its status."))
+        state.resign_order = order
+        _leave_hanging_disk(state, now_ns)
+    elif isinstance(order, Stop):
         _stop(state, now_ns, order)
     else:
         _demote(state, now_ns, order)
@@ -77,9 +82,9 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     if state.resign_order is not order:
         state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
-    if state.disk_hangs:
+    if state.disk_hangs and order.force:
         _leave_hanging_disk(state, now_ns)
-    elif not waits or now_ns >= state.resign_at_ns:
+    elif not state.disk_hangs and (not waits or now_ns >= state.resign_at_ns):
         state.phase = MirrorPhase.RESIGNING
         state.out.append(StopServing(when_idle=True))
 
@@ -91,8 +96,11 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
         state.publish(MirrorEventType.DISK_HANGS, event.cause)
     elif hung and not state.disk_hangs:
         state.publish(MirrorEventType.DISK_ANSWERS, "this node's disk answers again")
-    is_due = event.is_overdue and state.peer_sync is PeerSync.SYNCED and state.record.claim is None
-    if state.disk_hangs and (is_due or state.phase is MirrorPhase.RESIGNING):
+    if state.resign_order is None:
+        is_due = event.is_overdue and state.peer_sync is PeerSync.SYNCED and state.record.claim is None
+    else:
+        is_due = event.is_overdue or state.resign_order.force
+    if state.disk_hangs and is_due:
         _leave_hanging_disk(state, now_ns)
 
 
