@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +17,9 @@ from farmd.base.handles import scoped
 from farmd.base.walk import names_below
 from farmd.cli.status import unhealthy
 from farmd.config.mirrorfile import WANTED
-from farmd.mirror.datapath.beneath import remove_tree
+from farmd.mirror.activitylog.extents import Extent, ExtentKind
+from farmd.mirror.activitylog.inodepaths import hides_unreadable
+from farmd.mirror.datapath.beneath import handle_of, remove_tree
 from farmd.mirror.datapath.covers import is_covered
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.mirror.logpair import LogPair
@@ -187,6 +190,49 @@ def test_a_primary_whose_only_disk_answers_nothing_hands_over(tmp_path: Path, op
             takes_over(nodes, program.submit(write, table.with_name("never committed"), b"x"))
         nodes.one.wait("secondary", lambda status: status["role"] == "secondary")
         assert nodes.two.ctl("verify")["equal"]
+
+
+SLOW_SEARCH = """
+import time
+from farmd.mirror.node.nodejournal import NodeJournal
+
+def paths_that_differ(journal, root, search=NodeJournal.paths_that_differ):
+    time.sleep(8)
+    return search(journal, root)
+
+NodeJournal.paths_that_differ = paths_that_differ
+"""
+
+
+def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp_path: Path) -> None:
+    with mutated(tmp_path, SLOW_SEARCH), TwoNodes("hss") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("demote")  # Its checkpoint empties the log.
+        two.ctl("stop")
+        one.ctl("promote")
+        write(one.data / "table", b"committed")
+        two.ctl("start")
+        status = one.wait("through", lambda status: status["in_sync"] or "the resync failed" in status["trouble"])
+        assert status["in_sync"], status["trouble"]
+        assert status["last_resync"]["plan"] == "compare"
+        equal(nodes, one)
+
+
+def test_the_search_for_an_unreadable_folder_lists_only_folders_with_folders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise each failback after an rmdir would read the names of all files."""
+    with TwoNodes("hsl", second="ext4") as nodes:
+        top = nodes.one.places["wal"].parent / "tree"
+        for name in ("a/leaf", "leaf", "gone"):
+            (top / name).mkdir(parents=True)
+        with scoped(os.open(top, os.O_RDONLY)) as root:
+            with scoped(os.open(top / "gone", os.O_PATH)) as fd:
+                gone = Extent(ExtentKind.NAMES, handle_of(fd, 0))
+            (top / "gone").rmdir()
+            with monkeypatch.context() as patch:
+                patch.setattr(os, "scandir", scandir := Mock(wraps=os.scandir))
+                assert not hides_unreadable(root, [gone], {})
+        assert scandir.call_count == 2
 
 
 def nest(top: Path, depth: int) -> None:

@@ -20,6 +20,8 @@ _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""
 _PATH_MAX = 4096
 """`open_below` refuses a path of this length, and its error does not name the path."""
+_LINKS_OF_A_LEAF = 2
+"""A directory without subdirectories has two links: its name, and its own `.`."""
 
 
 class Unfindable(Exception):
@@ -166,10 +168,25 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
         if any(_stat(root, each) is None for each in folders):
-            list(_paths_of_inodes(root, (), lambda _: False))
-    except OSError as error:
-        return error.errno != errno.ENAMETOOLONG
+            _open_all_folders(root)
+    except OSError:
+        return True
     return False
+
+
+def _open_all_folders(root: int) -> None:
+    """Raises OSError if a directory cannot be opened. Lists no directory whose link count shows that it has none below.
+
+    Most files are in such directories. Btrfs gives every directory the link count 1, so there all are listed.
+    """
+    folders = [b""]
+    while folders:
+        folder = folders.pop()
+        with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
+            if fd is not None and (not folder or os.fstat(fd).st_nlink != _LINKS_OF_A_LEAF):
+                with os.scandir(fd) as entries:
+                    below = (os.fsencode(each.name) for each in entries if each.is_dir(follow_symlinks=False))
+                    folders += (path for name in below if len(path := join(folder, name)) < _PATH_MAX)
 
 
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:

@@ -194,12 +194,12 @@ class NodeJournal:
     def _compare_all_mark(self) -> Path:
         return self.path.with_name(MUST_COMPARE_ALL)
 
-    def paths_that_differ(self, root: int) -> int:
-        """Return a file in memory with the paths at which this copy may differ. The caller closes the descriptor."""
+    def paths_that_differ(self, root: int) -> Meta:
+        """The paths at which this copy may differ. This may have to search the whole copy."""
         bitmap = self._bitmap()
         if bitmap is None or hides_unreadable(root, bitmap.marks, bitmap.last_seen):
             bitmap = Bitmap(everything=True)
-        return as_memory_file(differences_by_path(root, bitmap))
+        return differences_by_path(root, bitmap)
 
 
 def as_memory_file(meta: Meta) -> int:

@@ -41,13 +41,15 @@ from farmd.mirror.datapath.confine import pipe_to_log
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.disk import says_no_room
-from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.nodejournal import NodeJournal, as_memory_file
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
+_SEARCH_S = 3.0
+"""Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 
 
 class SecondarySide:
@@ -281,11 +283,18 @@ class SecondarySide:
             await self._end_replaced()
             child = await self._receiver(changes=True)
             self._snapshot.begin_change()
-            with os.fdopen(await asyncio.to_thread(self._journal.paths_that_differ, self._root)) as bitmap:
+            with os.fdopen(as_memory_file(await self._paths_that_differ())) as bitmap:
                 order = {"root": self._root} | self._common_arguments(message["token"])
                 await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
 
         self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
+
+    async def _paths_that_differ(self) -> Message:
+        """Says "everything" if the search is too slow. Otherwise each new try would fail in the same way."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SEARCH_S if self._keys else None):
+                return await asyncio.to_thread(self._journal.paths_that_differ, self._root)
+        return {"everything": True}
 
     def _distrust_if_failed(self, answer: Message) -> None:
         """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
