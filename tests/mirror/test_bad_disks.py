@@ -246,6 +246,7 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         one.ctl("start")
         one.ctl("promote")
         two.ctl("start")
-        status = one.wait("through", lambda status: status["in_sync"] or "disk cannot read" in status["trouble"])
+        status = one.wait("through", lambda status: status["in_sync"] or "the resync failed" in status["trouble"])
         assert not status["in_sync"]
+        assert "the primary's disk cannot read" in status["trouble"]
         assert f"the first is {one.places['wal']}" in status["trouble"]

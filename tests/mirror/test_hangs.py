@@ -268,7 +268,8 @@ def test_a_resync_that_a_long_path_holds_up_names_it_and_the_way_out(depth: int)
         link_in_the_deepest_directory(one.data, one.data / "near", depth)
         (one.data / "near").unlink()
         two.ctl("start")
-        trouble = one.wait("naming the path", lambda status: "d" * 100 in status["trouble"])["trouble"]
+        trouble = one.wait("held up", lambda status: "the resync failed" in status["trouble"])["trouble"]
+        assert "d" * 100 in trouble
         assert "On the primary, shorten that path" in trouble
         remove_tree(one.data / ("d" * 255))
         equal(nodes, one)

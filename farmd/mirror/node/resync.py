@@ -165,6 +165,9 @@ class Resync:
                 return
             except LogWrong as error:
                 _log.warning("%s", error)
+                # The stream that was announced is closed unused. Let the target replace its receiving process, as for
+                # a new stream. Otherwise it takes that end for a failure of the comparison.
+                self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)
 

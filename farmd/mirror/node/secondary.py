@@ -262,6 +262,9 @@ class SecondarySide:
         order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
         if order["from_disk"]:
             order["reads"] = Reads.CONTENTS
+        if self._child is not None and self._child is self._replaced:
+            self._end_outcomes("everything is compared instead")
+            await self._end_replaced()
 
         async def begin() -> None:
             if order["from_disk"]:
