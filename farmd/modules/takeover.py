@@ -30,8 +30,8 @@ SILENT_PATIENCE_S = 10.0
 FENCED_S = 1.5
 """The primary has been out of the view for so long, and its copy answers: it is asked to hand over."""
 UNFENCED_S = 1.0
-"""Behind a balancer questions still reach a primary without a lease. After so long its application ends: sooner
-than the other node can have clients, and later than a view needs to start."""
+"""Behind a balancer, clients' requests still reach a primary without a lease. After so long its application ends:
+sooner than the other node can have clients, and later than a view needs to start."""
 RETURN_S = 10.0
 """For this long both copies have to be in sync before the module goes back to its default primary."""
 RETRY_S = 2.0

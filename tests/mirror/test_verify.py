@@ -188,6 +188,7 @@ def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_o
         two.ctl("stop")
         two.ctl("start")
         two.wait("naming the way out", lambda status: "Promote node 1" in status["why"])
+        one.wait("saying the same", lambda status: "Promote this node, and run" in status["why"])
         refusal = two.refused("promote")
         assert "`farmctl mirror verify m --repair`" in refusal
         assert "--accept stale" in refusal

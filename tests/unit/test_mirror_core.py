@@ -347,6 +347,22 @@ def test_a_plain_order_to_resign_waits_for_a_hanging_disk(order: Demote | Stop, 
         assert "by force" in _refusal(commands)
 
 
+def test_a_node_whose_disk_hangs_does_not_advise_to_promote_a_stale_peer() -> None:
+    for is_stale in (False, True):
+        node = _node(replace(RECORD, peer_stale=is_stale))
+        for event in (PeerConnected(1), PeerSaid(1, PEER), DiskHangs("it hangs")):
+            node.handle(0, event)
+        for text in (node.status().why, _refusal(node.handle(0, Ordered(Promote())))):
+            assert ("promote node 2" in text) != is_stale
+
+
+def test_a_node_whose_own_copy_was_touched_says_what_each_promotion_does() -> None:
+    node = _node()
+    for event in (CopyTouched("/data"), PeerConnected(1), PeerSaid(1, PEER)):
+        node.handle(0, event)
+    assert "Promote this node to keep what they wrote, or node 2 to discard it" in node.status().why
+
+
 def _resyncs(commands: list[Command]) -> bool:
     return BecomeTarget in _said(commands)
 

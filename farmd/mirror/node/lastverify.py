@@ -52,8 +52,14 @@ class LastVerify:
 
     def doubts_this_copy(self, history: History) -> bool:
         """Whether this copy differs from the one that programs have used last, and that one could be read."""
-        other = self._config.other
-        return self._differences > 0 and self._unreadable_on != other and bool(history) and history[-1].node == other
+        return self._speaks_for(self._config.other, history)
+
+    def doubts_peers_copy(self, history: History) -> bool:
+        """As `doubts_this_copy`, for the peer's copy."""
+        return self._speaks_for(self._config.node, history)
+
+    def _speaks_for(self, node: int, history: History) -> bool:
+        return self._differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def trouble(self, *, in_sync: bool) -> str:
         """The finding in words; "" if there is none. It has advice only `in_sync`: else verify and swap are refused."""
@@ -66,7 +72,7 @@ class LastVerify:
             "farmd cannot know which copy is right: --repair and resync overwrite the secondary's"
         )
         if self._differences:
-            step += ". Until the copies are equal, the secondary is promoted only with --accept stale"
+            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; a handover does not"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"
             step = (

@@ -50,7 +50,7 @@ NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
 
 
 class SourceUnreadable(FarmError):
-    """The primary's disk answers EIO for some files, so no resync can end."""
+    """The primary's disk answers with an error for some files, so no resync can end."""
 
 
 @dataclass(slots=True)
@@ -213,9 +213,8 @@ class Resync:
             raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
-            cause = (
-                f"the primary's disk cannot read {len(bad)} files or folders (input/output error), the first is {first}"
-            )
+            why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
+            cause = f"the primary's disk cannot read {len(bad)} files or folders ({why.lower()}), the first is {first}"
             step = (
                 "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
                 "If they have not changed since the copies were in sync, copy them from there over those on the "

@@ -111,7 +111,7 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:
-    """What is wrong with a copy that counts as consistent, and what a person can do if nobody is primary."""
+    """What is wrong with either copy that counts as consistent, and what a person can do if nobody is primary."""
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl mirror promote {name}` on {peer}, which refuses if something would be lost"
     if why_unreachable(agent.config, agent.folder):
@@ -125,6 +125,9 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
         return f"programs have worked in {path} without the mirror", step
+    if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
+        step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"
+        return f"the last verify found that the copy of {peer} differs from this one", step
     return None
 
 
@@ -173,10 +176,10 @@ def _peers_hanging_disk(agent: Agent) -> str:
 
 
 def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
-    """The advice fits a module, too: it follows a mirror that hands over."""
+    """What happens next at a hanging disk, and what a person can do. It fits a module, too: that follows its mirror."""
     peer, config = f"node {agent.config.other}", agent.config
     if agent.core.phase is not MirrorPhase.PRIMARY:
-        return "This node serves no more, and takes part again by itself when that disk answers"
+        return "This node serves no more, and can follow a primary or be promoted when that disk answers"
     if in_sync:
         limit_s, swap = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s, f"`farmctl mirror swap {config.name} --force`"
         return f"After {limit_s:g} s this node hands over to {peer} by itself. To do that now, run {swap} here"

@@ -49,7 +49,7 @@ class Hello:
     tally: int | None = None
     """See `tally`. None: the node runs a release that keeps no tally."""
     hangs: bool = False
-    """The node's disk hangs. The node does not become a target until it answers."""
+    """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
     """Programs may have changed the node's copy without the mirror."""
 

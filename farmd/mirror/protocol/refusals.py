@@ -170,7 +170,14 @@ def peer_serves(state: MirrorState) -> Refused:
 
 def disk_hangs(state: MirrorState) -> Refused:
     """The old data path still waits for the disk."""
-    return Refused("promote", "this node's disk hangs", f"See `dmesg`, and mend it. Or promote {state.peer_name}.")
+    return Refused("promote", "this node's disk hangs", f"See `dmesg`, and {mend_the_disk(state)}.")
+
+
+def mend_the_disk(state: MirrorState) -> str:
+    """The next step for a node that is not primary, and whose disk hangs."""
+    if state.record.peer_stale and state.newer_peer is None:
+        return f"mend it: {state.peer_name} may lack what was written here"
+    return f"mend it, or promote {state.peer_name}"
 
 
 def handed_over(state: MirrorState) -> Refused:

@@ -11,7 +11,7 @@ from farmd.mirror.protocol.generation import BLANK, History, Relation
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, restored
+from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_the_disk, restored
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
@@ -126,14 +126,15 @@ def _whom_to_promote(state: MirrorState) -> str:
     if theirs is None:
         return f"{peer} has not answered yet"
     if state.disk_hangs:
-        return f"this node's disk hangs: mend it, or promote {peer}"
+        return f"this node's disk hangs; {mend_the_disk(state)}"
     if theirs.hangs:
         return f"the disk of {peer} hangs: mend it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
-    if is_equal and theirs.touched:
+    if is_equal and (theirs.touched or state.is_touched):
+        touched, other = (peer, "this node") if theirs.touched else ("this node", peer)
         return (
-            f"programs may have worked in the copy of {peer} without the mirror. Promote {peer} to keep what they "
-            "wrote, or this node to discard it"
+            f"programs may have worked in the copy of {touched} without the mirror. Promote {touched} to keep what "
+            f"they wrote, or {other} to discard it"
         )
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if not is_equal or state.record.claim is not None:
