@@ -20,6 +20,7 @@ from farmd.mirror.protocol.arbiter import (
     own_register_after,
 )
 from farmd.mirror.protocol.commands import (
+    Checkpoint,
     ClaimRegister,
     ClearActivityLog,
     Command,
