@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import FarmError, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
@@ -200,18 +200,23 @@ def wait_in_force(session: Session, made: int) -> None:
 
 def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
     """The error for a revision that is late. It names the servers that cannot take the revision, and why."""
-    reasons = []
+    reasons, mute = [], []
     with suppress(FarmError):
         for member in session.client().status().data["members"]:
             if member["state"] not in SILENT:
                 there = session if member["self"] else replace(session, node=member["name"])
-                with suppress(FarmError):
+                try:
                     if why := there.client().configuration().data.get("why_behind"):
                         reasons.append(f"on {member['name']} {why}")
+                except (DaemonUnreachable, PeerError, TimedOut):  # Its engine is heard, so the farm waits for it.
+                    mute.append(member["name"])
     if reasons:
         return TimedOut(
             subject, f"{cause}: {'; '.join(reasons)}", "Mend that: the node then takes the revision by itself"
         )
+    if mute:
+        step = f"Run `systemctl start farmd` on {listed(mute)}: it then takes the revision by itself"
+        return TimedOut(subject, f"{cause}: farmd does not answer on {listed(mute)}", step)
     return TimedOut(subject, cause, "See in `farmctl status` which nodes do not have it yet")
 
 

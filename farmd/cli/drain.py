@@ -71,7 +71,8 @@ def drain(
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
     left as their number falls.
 
-    If a module moves to another node, as a database does, the command also waits until that node serves it.
+    A database or a module of mode `light` moves to another node, which ends its connections at once. The command
+    also waits until that node serves it.
     Ctrl-C ends only the waiting; `farmctl ready NODE` ends the drain. If no other node can serve any more, NODE gets
     clients again although it is drained.
     """

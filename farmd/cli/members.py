@@ -70,7 +70,7 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     wait_for_voters(session, f"{node} is no member any more")
     with suppress(FarmError):  # The removal is done, whatever farmd answers now.
         for problem in session.client().status().data["problems"]:
-            if problem.get("order") == "third-vote":
+            if problem.get("order") in ("third-vote", "voters"):
                 note(f"farmctl: {problem['text']}. {problem['next_step']}")
     session.done(f"{node} is no member any more. To remove farmd from it, run `apt-get purge farmd` there.")
 

@@ -113,7 +113,11 @@ class DaemonBackend(ServerBackend):
         self._events.append(
             "drain.requested", f"drain of {member} requested{why}", {"member": member, "reason": reason}
         )
-        done = await self._order(f"{member} takes no new clients", kind="drain", member=target.id)
+        text = f"{member} takes no new clients"
+        for group in self._config.groups:
+            if group.name in self._config.single and report.view and report.view.weights[group.index][target.id]:
+                text += f". If another node can take module {group.name} over, the move ends the module's connections"
+        done = await self._order(text, kind="drain", member=target.id)
         if not force and report.view is not None and target.id not in report.view.drained:
             await self._take_back_if_dark(refuse, [{"kind": "ready", "member": target.id}])
         return done

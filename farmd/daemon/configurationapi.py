@@ -204,12 +204,16 @@ class ConfigurationApi(Part):
         if made.new == made.old:
             return _said(made.new, self._nothing_new(made.new), "")
         text = f"revision {made.new.number} is on all servers"
+        members = view.members if view and not made.failures else ()
+        serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]
         if made.failures:
             text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
         elif made.later:
-            text += f" but {', '.join(made.later)}: they fetch it before they serve again"
+            text += f" but {', '.join(made.later)}: they fetch it {'later' if serving else 'before they serve again'}"
         if body.values.get("revision") is not None:
             text += f"; it goes {made.new.why}"
+        if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
+            text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
         return _said(made.new, text, changes) | {"later": made.later}
 
     async def _compare(self, request: Request) -> Mapping[str, Any]:

@@ -16,7 +16,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
 START = "Start the service; `systemctl --failed` and `journalctl -u UNIT` say why it is not running"
-_START_FARMD = "Run `systemctl start farmd` on {}"
+START_FARMD = "Run `systemctl start farmd` on {}"
 _WHY = {Hindrance.NOT_WELL: "its module is not well there", Hindrance.UNATTENDED: "farmd does not run there"}
 
 
@@ -60,7 +60,7 @@ def hindered_problems(config: FarmConfig, report: EngineReport) -> Iterator[Prob
                 what = f"a port of group {group.name} has no listener on {member.name}"
             step = f"See `farmctl status` on {member.name}"
             if said is Hindrance.UNATTENDED:
-                step = _START_FARMD.format(member.name)
+                step = START_FARMD.format(member.name)
             yield _problem(config, report, group.index, what, step)
 
 
@@ -69,7 +69,7 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDat
     for member in () if shared_groups(config) else config.nodes:
         if member != config.me and hindrance_of(report, member.id, 0) is Hindrance.UNATTENDED:
             text = f"farmd does not run on {member.name}, or hangs: nobody starts or watches modules there"
-            yield ProblemData(severity="error", text=text, next_step=_START_FARMD.format(member.name))
+            yield ProblemData(severity="error", text=text, next_step=START_FARMD.format(member.name))
 
 
 def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:

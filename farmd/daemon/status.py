@@ -11,7 +11,7 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
-from farmd.daemon.hindered import hindered_problems, hindrance_of, is_standby
+from farmd.daemon.hindered import START_FARMD, hindered_problems, hindrance_of, is_standby
 from farmd.daemon.voterchange import is_overdue, roll_in_force, voter_change
 from farmd.model.answers import (
     EngineData,
@@ -25,6 +25,7 @@ from farmd.model.answers import (
     ViewData,
 )
 from farmd.model.buckets import BUCKETS
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId, Role
 from farmd.model.rules import at_port
 from farmd.model.view import NO_CONFIG, ConfigId
@@ -160,6 +161,12 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
         yield share
 
 
+def _lacks_configuration(config: FarmConfig, report: EngineReport) -> bool:
+    """Whether a configuration is in force that this node does not have."""
+    own = next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
+    return report.view is not None and report.view.config_id not in own
+
+
 def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
     """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
     files = {peer.id: peer.config_ids for peer in report.peers}
@@ -174,7 +181,7 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
                 next_step="Start farmd there, or remove that server from farm.toml on the others and add it later",
             )
         return
-    if view.config_id not in files.get(me.id, ()):
+    if _lacks_configuration(config, report):
         havers = ", ".join(names[node] for node, known in files.items() if view.config_id in known and node in names)
         yield ProblemData(
             severity="error",
@@ -201,10 +208,17 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
         yield ProblemData(
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
-            next_step=f"Run `farmctl apply` on {newer[0]}; "
-            f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}. "
-            "If you have done that, see `farmctl status` on those",
+            next_step=_how_to_spread(config, report, newer[0], older),
         )
+
+
+def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older: Sequence[str]) -> str:
+    """How the nodes `older` get the files of `source`. Only a farmd can take them."""
+    unattended = [node.name for node in config.nodes if hindrance_of(report, node.id, 0) is Hindrance.UNATTENDED]
+    if stopped := [name for name in older if name in unattended]:
+        return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
+    copies = f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}"
+    return f"Run `farmctl apply` on {source}; {copies}. If you have done that, see `farmctl status` on those"
 
 
 def _problems(
@@ -222,12 +236,7 @@ def _problems(
             order=order,
         )
     if len(config.voters) == 2 and config.profile is Profile.EXCLUSIVE and not has_third_vote(config):
-        yield ProblemData(
-            severity="warning",
-            text="the two servers have no third vote: if one server fails, the other server stops serving, too",
-            next_step="Choose a store for that with `farmctl third-vote`, or let a third server join",
-            order="third-vote",
-        )
+        yield _two_votes(config)
     if not report.exclusive and config.profile is Profile.AVAILABLE:
         is_back = any(member["state"] == MemberState.JOINING for member in members)
         mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"
@@ -246,6 +255,24 @@ def _problems(
     for warning in report.warnings:
         text, _, step = warning.partition(". ")
         yield ProblemData(severity="warning", text=text, next_step=step)
+
+
+def _two_votes(config: FarmConfig) -> ProblemData:
+    """Two voters are no majority without each other. A store can be the third vote only in a farm of two servers."""
+    if others := [member.name for member in config.members if member.id not in config.voters]:
+        voters = listed([member.name for member in config.members if member.id in config.voters])
+        return ProblemData(
+            severity="warning",
+            text=f"only {voters} vote: if one of them fails, all servers stop serving",
+            next_step=f"Add a third server, such as {others[0]}, to `voters` in farm.toml, and run `farmctl apply`",
+            order="voters",
+        )
+    return ProblemData(
+        severity="warning",
+        text="the two servers have no third vote: if one server fails, the other server stops serving, too",
+        next_step="Choose a store for that with `farmctl third-vote`, or let a third server join",
+        order="third-vote",
+    )
 
 
 def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
@@ -273,6 +300,8 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
             return f"Mend what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
+        if _lacks_configuration(config, report):
+            return f"Give this node the configuration that is in force: only then can {listed(serving)} let it in", ""
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
         step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
         return step, ""

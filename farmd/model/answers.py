@@ -101,7 +101,7 @@ class ProblemData(TypedDict):
     node: NotRequired[str]
     """The member that the problem is about, if that is not the answering node."""
     order: NotRequired[str]
-    """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`. `look`: `next_step` only shows more."""
+    """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`. `look` only shows more."""
     explains_all: NotRequired[bool]
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
 

@@ -112,11 +112,12 @@ def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> No
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
+@pytest.mark.parametrize("order", ["third-vote", "voters"])
 def test_a_removal_says_that_two_servers_need_a_third_vote(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    order: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster = Cluster()
-    problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}]
+    problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": order}]
     monkeypatch.setattr(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
@@ -186,6 +187,21 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(mo
     monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
     with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Mend .* `farmctl remove node3` again"):
         members.remove(Session.from_environment(), "node3")
+
+
+def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+
+    def asked() -> Any:
+        if cluster.asked[-1] != "node1":
+            raise PeerError(cluster.asked[-1], "nobody listens", "Wait")
+        return SimpleNamespace(data={"revision": {"number": 1}, "is_in_force": False})
+
+    monkeypatch.setattr(cluster, "configuration", asked)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
+    monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
+    with pytest.raises(TimedOut, match=r"does not answer on node2\. Run `systemctl start farmd` on node2:"):
+        configuration.wait_in_force(Session.from_environment(), 1)
 
 
 def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytest.MonkeyPatch) -> None:

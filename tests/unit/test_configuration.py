@@ -45,6 +45,7 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
 from farmd.revisions.rekeying import KeyStep, after, former_members
 from farmd.revisions.revision import Revision, RevisionRank
+from tests.unit import farms
 
 KEY = KeyRing.new().render()
 FARM_TOML = """\
@@ -881,3 +882,17 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
     monkeypatch.setattr(Body, "read", read)
     monkeypatch.setattr(cluster, "deliver", by_api)
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("serves", [True, False])
+def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, serves: bool
+) -> None:
+    keeper, request = cluster.keepers["node0"], AsyncMock()
+    view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
+    api = ConfigurationApi(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
+    text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
+    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({"farm_toml": text})))
+    cluster.away.add("node2")
+    said = asyncio.run(api._change(request))["text"]
+    assert ("If farmd is stopped on node2, start it" in said, "before they serve again" in said) == (serves, not serves)

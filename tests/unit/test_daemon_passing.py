@@ -14,6 +14,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.backend import DaemonBackend
 from farmd.model.nodes import MemberState, Role
+from farmd.model.view import weights_table
+from tests.unit import farms
 from tests.unit.test_daemon_refusals import FARM, ONE, THREE, TWO, seen
 
 _SILENT = PeerError("node2", "it is silent", "Switch it on")
@@ -26,6 +28,19 @@ def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM)
     return DaemonBackend(
         MagicMock(), MagicMock(), config, engine, None, [], frozenset, MagicMock(call=call)
     ), engine.ask
+
+
+@pytest.mark.parametrize("node", ["node2", "node3"])
+def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
+    node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FarmConfig, "single", frozenset({"heavy"}))
+    view = farms.view()
+    view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
+    backend, _ = backend_of(farms.report(view), AsyncMock())
+    monkeypatch.setattr(backend, "_order", AsyncMock(side_effect=lambda text, **_: {"text": text}))
+    text = asyncio.run(backend.drain(node, force=True, reason=None))["text"]
+    assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 
 
 def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:

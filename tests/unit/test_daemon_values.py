@@ -32,6 +32,7 @@ from farmd.filter.reasons import Reason, Verdict
 from farmd.host.sockets import Connection, SocketState
 from farmd.model.answers import CheckData, EventData
 from farmd.model.explanation import Explanation
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.planes import Planes
 from farmd.model.question import PacketKind, Question
@@ -131,6 +132,28 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
         "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
         "If you have done that, see `farmctl status` on those"
     ]
+
+
+def test_a_change_that_waits_for_a_node_without_farmd_needs_no_second_apply() -> None:
+    report = with_files(farms.report(farms.view()), ConfigId(1), ConfigId(1), farms.FILE)
+    stopped = replace(report.peers[2], hindered=(Hindrance.UNATTENDED,) * 2)
+    text, *_ = problems(replace(report, peers=(*report.peers[:2], stopped)))
+    assert "other nodes have another one. Run `systemctl start farmd` on node3" in text
+
+
+def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
+    config = replace(farms.config(), voters=frozenset(farms.NODES[:2]))
+    found = farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"]
+    (problem,) = (one for one in found if one.get("order") == "voters")
+    assert problem["text"].startswith("only node1 and node2 vote")
+    assert "node3, to `voters`" in problem["next_step"]
+
+
+def test_a_server_that_its_configuration_keeps_out_is_not_told_to_wait() -> None:
+    report = farms.report(replace(farms.view(), config_id=ConfigId(1)), deadline_ns=0)
+    me, *others = report.peers
+    peers = (replace(me, leased=False), *(replace(one, leased=True, config_ids=(ConfigId(1),)) for one in others))
+    assert "Give this node the configuration that is in force" in problems(replace(report, peers=peers))[1]
 
 
 def test_nobody_is_told_to_apply_the_files_of_a_node_that_has_missed_a_change() -> None:
