@@ -11,16 +11,44 @@ from contextlib import suppress
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import is_set_within, to_next
 from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.daemon.moduleproblems import is_in_force
 from farmd.daemon.part import TellEvent
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.host import detour
+from farmd.host.addresses import places
 from farmd.host.detour import WayOut
 from farmd.model.nodes import Role
+from farmd.model.rules import Rule
 from farmd.modules.keeper import ModuleKeeper
 
 _LOOK_S, _AGAIN_S = 1.0, 20.0
 """Seconds between checks whether the VIPs have another MAC address, and whether our routing rules were removed."""
+
+
+def before_vips(config: FarmConfig) -> None:
+    """Route out what programs send to modules at VIPs that are not on this host yet, as after a boot.
+
+    No module serves here at such a VIP. Once it is on lo, Linux would refuse these programs and reset their connections
+    until `Detours` knows where the module runs.
+    """
+    rules = _rules_of(config, config.single)
+    in_force = {module.name for module in config.modules if is_in_force(config, module)}
+    with suppress(KernelError):  # `Detours` tries again, and reports a failure.
+        present = places()
+        if new := {rule for rule, name in rules.items() if name in in_force and rule.vip not in present}:
+            way = WayOut(config.interfaces, config.me.addresses, config.shared_mac if config.filters else None)
+            detour.follow(new, way, rules.keys() - new)
+
+
+def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
+    """The rules of these modules whose VIPs farmd puts on this host, each with its module."""
+    groups = {group.index: group.name for group in config.groups}
+    return {
+        rule: groups[rule.group]
+        for rule in config.rules
+        if config.me.role is Role.NODE and groups[rule.group] in names and rule.vip in config.host_vips
+    }
 
 
 class Detours:
@@ -36,12 +64,7 @@ class Detours:
     ) -> None:
         """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
         self._config, self._engine, self._filter, self._tell = config, engine, filter_, tell
-        groups = {group.index: group.name for group in config.groups}
-        self._rules = {
-            rule: groups[rule.group]
-            for rule in config.rules
-            if config.me.role is Role.NODE and groups[rule.group] in names and rule.vip in config.host_vips
-        }
+        self._rules = _rules_of(config, names)
         self._is_here: dict[str, bool] = {}
         self._news = asyncio.Event()
         self._trouble = ""

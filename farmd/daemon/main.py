@@ -30,6 +30,7 @@ from farmd.daemon.certificate import ServerCertificate
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
+from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_members, reloaded, with_interfaces
@@ -324,6 +325,7 @@ def _set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[In
     if trouble := sidedoors.close(config):
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
+    before_vips(now)
     with suppress(KernelError):  # `HostKeeper` tries again each second, and reports a failure.
         setup.apply(now, facts)
     return filter_, facts
@@ -336,6 +338,7 @@ def _set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, 
     """
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
+    before_vips(config)
     with suppress(KernelError):  # `HostKeeper` tries again.
         setup.apply(config, facts)
     sidedoors.open_again()

@@ -5,15 +5,20 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_address
+from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
+from farmd.config.module import ModuleConfig, ModuleMode, ModuleRule
+from farmd.daemon import main
 from farmd.host import detour, interfaces
 from farmd.host.detour import WayOut
 from farmd.model.rules import Affinity, Protocol, Rule
+from tests.unit import farms
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -93,6 +98,26 @@ def test_a_service_elsewhere_is_reached_at_its_vip(pair: Pair) -> None:
         assert [pair.reaches(rule) for rule in RULES] == ["here"] * 2
     assert (pair.rules(), pair.rules("-6")) == ([LOCAL], [LOCAL])
     assert pair.here.ip("neigh show nud permanent") == ""
+
+
+def test_a_booting_server_leads_its_programs_out_and_a_restart_of_farmd_does_not(
+    pair: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wanted = tuple(ModuleRule(one.name, one.vip, one.protocol, one.ports) for one in RULES)
+    module = ModuleConfig("heavy", Path(), ModuleMode.LIGHT, vips=tuple(VIPS), rules=wanted)
+    assert pair.way.mac is not None
+    config = replace(farms.config(tmp_path), vips=tuple(VIPS), rules=tuple(RULES), modules=(module,))
+    config = replace(config, virtual_mac=pair.way.mac)
+    monkeypatch.setattr(main, "Filter", MagicMock())
+    set_up = partial(pair.here.run, main._set_up, config, MagicMock(waits=False, serving=None))
+    set_up()
+    assert pair.rules() == [LOCAL], "the VIPs were there, so the module may serve here"
+
+    for vip in VIPS:
+        pair.here.ip(f"addr del {vip}/{vip.max_prefixlen} dev lo")
+    set_up()
+    assert all(str(vip) in pair.here.ip("addr show dev lo") for vip in VIPS)
+    assert [pair.reaches(rule) for rule in RULES] == ["other"] * 2
 
 
 def test_a_container_reaches_it_too(pair: Pair) -> None:
