@@ -46,6 +46,8 @@ _KEPT = 200
 """Stories in the state folder."""
 _SHOWN = 5
 """Stories in `status`."""
+_CAUGHT_UP = "mirror.secondary"
+"""A copy is up to date again. That may come long after its story is over."""
 
 
 class StoryDesk(Part):
@@ -108,6 +110,8 @@ class StoryDesk(Part):
                 self._book.hear(event["id"], moment)
                 if moment.kind == "member.joined":
                     await self._hear_late(moment.member)
+                elif moment.kind == _CAUGHT_UP:
+                    await self._hear_late(mirror=moment.mirror)
             for draft in self._book.due(_now_ms()):
                 await self._write(draft)
 
@@ -161,7 +165,12 @@ class StoryDesk(Part):
         if draft.is_over:  # Cut off what came later, except what lost nodes did at their return, modules aside.
             until_ms = draft.last_ms + QUIET_MS
             gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}
-            moments = [one for one in moments if one.at_ms <= until_ms or (one.node in gone and not one.module)]
+            well = [one for one in moments if (one.node, one.kind, one.mirror) == (me, _CAUGHT_UP, draft.module)]
+            moments = [
+                one
+                for one in moments
+                if one.at_ms <= until_ms or (one.node in gone and not one.module) or one in well[-1:]
+            ]
         moments.sort(key=lambda one: one.at_ms)
         return moments, {me, *answers}
 
@@ -192,12 +201,13 @@ class StoryDesk(Part):
             silent=[name for name in columns if name not in heard],
         )
 
-    async def _hear_late(self, node: str) -> None:
-        """`node` is back: compose again the stories that lack its side."""
+    async def _hear_late(self, node: str = "", mirror: str = "") -> None:
+        """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
         for story in self._kept():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
-            if node in story["silent"] or (is_new and story["cause"] == f"{node} {LEFT}"):
+            is_mended = story["about"] == mirror and story["needs_help"] and story["is_over"]
+            if node in story["silent"] or (is_new and (is_mended or story["cause"] == f"{node} {LEFT}")):
                 module = "" if story["about"] == ", ".join(story["nodes"]) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
                 number = int(story["id"].rpartition("-")[2])

@@ -185,7 +185,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         is_back = any((one.node, one.mirror, one.kind) == (node, draft.module, "mirror.secondary") for one in moments)
         text = f"{node} could not take {draft.module} over, because {refused}."
         return StoryText(refused, text + " It is up to date again." * is_back, needs_help=not is_back)
-    before = [one for one in moments if -10_000 <= one.at_ms - draft.began_ms <= 0]
+    since_ms = _unserved_since(draft, moments)
+    before = [one for one in moments if since_ms - 10_000 <= one.at_ms <= draft.began_ms]
     lost = tuple({one.member: None for one in moments if one.kind == "member.failed" and one.at_ms >= draft.began_ms})
     there = [one for one in before if draft.module in (one.module, one.mirror) and one.node != node]
     orders = [one for one in there if one.kind in _GIVEN_UP and not lost]
@@ -208,9 +209,21 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     text = f"{draft.module} moved to {node}, because {cause}."
     if served is None:
         return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
-    waited_ms = served.at_ms - draft.began_ms
+    waited_ms = served.at_ms - since_ms
     text += f" Clients waited {span(waited_ms)}."
-    return StoryText(cause, text, waited_ms, _phases(draft, own), is_ordered=bool(orders))
+    return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
+
+
+def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
+    """When the module's last node gave its clients away. That may be long before another node begins to take over."""
+    since_ms = draft.began_ms
+    for one in reversed(moments):
+        if (one.kind, one.module) == ("module.share", draft.module) and one.at_ms < draft.began_ms:
+            if one.data.get("serves"):
+                break
+            if one.node not in draft.nodes:
+                since_ms = one.at_ms
+    return since_ms
 
 
 def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) -> StoryText:
@@ -232,14 +245,14 @@ def _why_left(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -
     return left and f"{left} {LEFT}"
 
 
-def _phases(draft: Draft, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
+def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
     """Where the time of a takeover went, by the events that end each part of it."""
     ends = (
         (next((one for one in own if one.kind == TAKEOVER), None), "Be certain that nobody else runs it"),
         (next((one for one in own if one.kind == "module.state"), None), "Start it"),
         (next((one for one in own if one.kind == "module.share"), None), "See that it is well"),
     )
-    found, before_ms = [], draft.began_ms
+    found, before_ms = [], since_ms
     for end, words in ends:
         if end is not None:
             found.append((end.at_ms - before_ms, words))

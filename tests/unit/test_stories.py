@@ -382,6 +382,52 @@ def test_clients_wait_also_while_a_node_hesitates_to_take_over() -> None:
     assert tell(draft, moments).text == "shopdb moved to node2, because node1 fell silent. Clients waited 12 s."
 
 
+def test_clients_wait_from_the_failure_on_the_old_primary() -> None:
+    failed = [
+        event(1, 900, "mirror.process.lost", mirror="web", cause="its mirror ended"),
+        event(2, 1000, "module.share", module="web", serves=False),
+    ]
+    taken = [
+        event(12, 13_000, "module.takes_over", module="web", cause="nobody serves it"),
+        event(14, 25_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    theirs = moments_of("node1", failed, NAMES)
+
+    told = tell(book.drafts[0], [*theirs, *moments])
+    assert told.text == "web moved to node2, because node1 gave it up: its mirror ended. Clients waited 24 s."
+    assert sum(ms for ms, _ in told.budget) == 24_000
+    again = moments_of("node1", [event(3, 2000, "module.share", module="web", serves=True)], NAMES)
+    assert tell(book.drafts[0], [*theirs, *again, *moments]).waited_ms == 12_000
+
+
+def test_a_story_is_told_anew_when_the_copy_is_up_to_date_long_after(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events = [
+        event(1, 1000, "module.takes_over", module="web", cause="nobody serves it"),
+        event(2, 1200, "module.refused", "web cannot take over: this copy is stale", module="web"),
+    ]
+    follows = event(3, 40_000, "mirror.secondary", mirror="web")
+    monkeypatch.setattr(storydesk, "up_since_ms", lambda: 0)
+    monkeypatch.setattr(storydesk, "_now_ms", lambda: utc_ms(follows["at"]))
+    daemon = MagicMock()
+    daemon.events.during.return_value = daemon.events.since.return_value = events
+    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock(call_all=AsyncMock(return_value={})))
+
+    def after(new: list[EventData]) -> tuple[str, bool]:
+        daemon.events.wait = AsyncMock(side_effect=[new, EOFError])
+        with pytest.raises(EOFError):
+            asyncio.run(desk._follow())
+        (story,) = desk._kept()
+        return story["text"], story["needs_help"]
+
+    text = "node1 could not take web over, because its copy is stale."
+    assert after(events) == (text, True)
+    events.append(follows)
+    assert after([follows]) == (f"{text} It is up to date again.", False)
+
+
 def test_a_takeover_that_was_refused_is_none() -> None:
     text = "shopdb cannot take over: this copy is stale: it has generation 23"
     taken = [
