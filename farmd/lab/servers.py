@@ -154,7 +154,10 @@ class Server:
         spaces = ["--mount", "--uts", "--ipc", "--pid", "--cgroup"] + ([] if outer_network else ["--net"])
         environment = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8"]
         terminal = [f"TERM={os.environ['TERM']}"] if "TERM" in os.environ else []
-        return ["nsenter", "-t", str(self._running()), *spaces, "--root", "--wdns=/", *environment, *terminal, *argv]
+        # A shutdown stops all processes for a moment. An nsenter that forks would stop with its child, and nobody would
+        # continue it: the server could not end. So `timeout`, without a limit, forks and waits.
+        enter = ["nsenter", "-t", str(self._running()), *spaces, "--root", "--wdns=/", "--no-fork"]
+        return [*enter, *environment, *terminal, "timeout", "--foreground", "0", *argv]
 
     def run(
         self, argv: Sequence[str], *, text: str | None = None, timeout: float | None = None, outer_network: bool = False
@@ -237,9 +240,10 @@ def wait_free(disk: Path, *, seconds: float = 60) -> None:
     Two mounts of one disk would destroy it.
     """
     deadline = time.monotonic() + seconds
-    while netns.tool(["losetup", "-j", str(disk)], subject=str(disk)):
+    while device := netns.tool(["losetup", "-j", str(disk)], subject=str(disk)).partition(":")[0]:
         if time.monotonic() > deadline:
-            raise TimedOut(str(disk), "another process still has it mounted", "See `losetup -a` and end that process")
+            step = f"End the processes that `fuser -vm {device}` shows"
+            raise TimedOut(str(disk), "another process still has it mounted", step)
         time.sleep(_POLL_S)
 
 
