@@ -155,7 +155,8 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
         _order(session, module, "swap", "SECOND", wait)
         return
     answer = _patient(session).client().order_module(module, "swap")
-    session.show(answer, condition(_arrived(here, there, module, wait)))
+    mine = _arrived(here, there, module, wait)
+    session.show(answer, f"{module} runs on {mine['peer']} now. Here {condition(mine)}")
 
 
 def _other_node(session: Session, data: ModuleData) -> Client | None:

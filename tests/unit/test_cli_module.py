@@ -68,7 +68,8 @@ def test_a_swap_ends_well_when_the_other_node_has_it(
     nodes_say(monkeypatch, [PRIM, PRIM, SECOND], there)
     swap(SESSION, "db")
     said = capsys.readouterr()
-    assert (said.out, "node2 cannot be asked" in said.err) == ("db is SECOND (Ready)\n", is_silent)
+    where = "" if is_silent else "db runs on node2 now. Here "
+    assert (said.out, "node2 cannot be asked" in said.err) == (f"{where}db is SECOND (Ready)\n", is_silent)
 
 
 def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
