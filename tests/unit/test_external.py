@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.cluster.engine.configstore import ConfigStore, EngineStart, KeyedConfig
 from farmd.cluster.engine.filtercontrols import FilterControls
 from farmd.cluster.engine.fingerprint import needing_new_engine
 from farmd.config import farmfile
@@ -26,6 +27,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.question import Question
 from farmd.model.rules import Rule
 from tests.unit import farms
+from tests.unit.alone import write_farm
 from tests.unit.test_farmfile_problems import GOOD, problems
 
 EXTERNAL = GOOD.replace('name = "web"\n', 'name = "web"\ndelivery = "external"\n', 1)
@@ -159,3 +161,23 @@ def test_the_doctor_knows_where_a_vip_belongs() -> None:
     assert behind_balancer.vip(absent, on_host=False, running=True).level is Level.OK
     assert behind_balancer.vip(absent, on_host=True, running=True).level is Level.FAIL
     assert behind_balancer.vip(absent, on_host=True, running=False).level is Level.OK
+
+
+@pytest.mark.parametrize("before", [Delivery.DIRECTED, Delivery.EXTERNAL])
+@pytest.mark.parametrize("after", [Delivery.DIRECTED, Delivery.EXTERNAL])
+def test_an_engine_starts_with_no_configuration_for_which_its_host_is_not_set_up(
+    tmp_path: Path, before: Delivery, after: Delivery
+) -> None:
+    """Or a node without a filter and VIPs would join the nodes that filter, and own clients that it cannot answer."""
+    path = write_farm(tmp_path)
+    text = path.read_text()
+    path.write_text(text.replace("external", before))
+    old = KeyedConfig.load(path)
+    path.write_text(text.replace("external", after).replace("port = 80\n", "port = 81\n"))
+    new, store = KeyedConfig.load(path), ConfigStore(old.config.state_dir)
+    store.keep(old)
+    store.put_in_force(old.id, new.id)
+
+    known = [one.settings.config_id for one in EngineStart.read(new, None).configs]
+
+    assert known == ([new.id, old.id] if before is after else [new.id])

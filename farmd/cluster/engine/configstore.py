@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.engineconfig import EngineConfig
+from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.cluster.protocol.binary import read_roll
 from farmd.cluster.protocol.settings import Orders
@@ -135,6 +136,8 @@ class EngineStart:
         shelf = ConfigStore(newest.config.state_dir)
         force = shelf.in_force()
         older = None if force in (NO_CONFIG, newest.id) else shelf.find(force, newest.config)
+        if older is not None and fingerprint(older.config) != fingerprint(newest.config):
+            older = None  # This host is set up for `newest`. Under `older` it would own clients that it cannot answer.
         known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
         text = shelf.roll()
         configs = [one.engine_config for one in known]
