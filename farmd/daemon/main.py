@@ -124,7 +124,7 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     newest, told = _load(arguments)
-    config = newest.config
+    config, files = newest.config, folder.snapshot(newest.config)  # Somebody may edit them during the set-up.
     if config.filters:
         refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
@@ -146,7 +146,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     if arguments.has_left_the_farm:
         daemon.left = config
         if arguments.as_ordered:
-            folder.note_used(config)  # Otherwise the next start would take these files for an edit that nobody applied.
+            folder.note_used(config, files)  # Otherwise the next start would take them for an edit that nobody applied.
     else:
         configs = LocalConfigs.make(newest)
         waits = configs.waits
@@ -164,7 +164,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
                 daemon.tell("configuration.edited", edit)
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
-        folder.note_used(newest.config)
+        folder.note_used(newest.config, files)
         keeper.reloaded = reloaded(configs, keeper.archive)
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits, view=daemon.view))
@@ -175,7 +175,8 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
     """Load the configuration. Raises ConfigError.
 
     If the files hold an edit that is invalid or would take this server out of its farm, go back to the files with which
-    farmd last came up. The returned text then says what was done with the edit.
+    farmd last came up. The returned text then says what was done with the edit. Files that a reload has just checked
+    are no such edit; if somebody has edited them since, they are the files to go back to.
     """
     path: Path = arguments.config
     archive = folder.archive_of(path)
@@ -183,11 +184,17 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
         folder.finish(path, archive)
     except FarmError as error:
         log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
-    newest = None
-    try:
+    newest, checked = None, archive.take_checked() if arguments.as_ordered else None
+    with suppress(FarmError):
         newest = KeyedConfig.load(path)
-        if not arguments.as_ordered:
-            _check_edit(archive, newest)
+    if checked is not None:
+        if newest is not None and folder.snapshot(newest.config) == checked:
+            return newest, ""
+        with suppress(OSError):
+            archive.set_used(checked)
+    try:
+        newest = newest or KeyedConfig.load(path)
+        _check_edit(archive, newest)
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
@@ -266,6 +273,9 @@ def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
     words = [word for word in sys.argv[1:] if word not in (_LEFT, _ORDERED)]
     if ending is Ending.RELOAD:
         words.append(_ORDERED)
+        if daemon.checked is not None:
+            with suppress(OSError):  # The next daemon then checks the files as at any start.
+                RevisionArchive(daemon.server.state_dir).note_checked(daemon.checked)
     if ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again):
         words.append(_LEFT)
     tell_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")

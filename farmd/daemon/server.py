@@ -30,6 +30,8 @@ from farmd.daemon.serverbackend import ServerBackend
 from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
+from farmd.revisions.files import ClusterFiles
+from farmd.revisions.folder import snapshot
 
 if TYPE_CHECKING:
     from farmd.daemon.farm import LocalFarm
@@ -72,6 +74,8 @@ class Daemon:
         """The farm that this node has left. It stays out, also through reloads, until a person brings it back."""
         self.joins_again = False
         """A person has brought it back: the next daemon joins."""
+        self.checked: ClusterFiles | None = None
+        """The files that the last reload has accepted."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
 
@@ -115,6 +119,7 @@ class Daemon:
         """
         try:
             newest = None if farmfile.without_farm(self._config_path) else KeyedConfig.load(self._config_path)
+            files = None if newest is None else snapshot(newest.config)
             if self.farm is not None:
                 if newest is None:
                     cause = "it names no farm any more, and this server is in one"
@@ -128,6 +133,7 @@ class Daemon:
         except FarmError as error:
             self.tell("config.rejected", str(error))
             raise
+        self.checked = files
         self.tell("config.accepted", "farm.toml is valid: it comes into force when all nodes have it")
         self._reload = asyncio.create_task(self._go_over(newest), name="reload")
 

@@ -93,6 +93,18 @@ class RevisionArchive:
         """This server has left its farm, so any valid farm.toml may follow. Raises OSError."""
         (self._folder / "used").replace(self._folder / "left")
 
+    def note_checked(self, files: ClusterFiles) -> None:
+        """Leave the files that a reload has checked to the next farmd. Raises OSError."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(self._folder / "checked", json.dumps(files.encode()).encode())
+
+    def take_checked(self) -> ClusterFiles | None:
+        """What `note_checked` got. It holds for one start only."""
+        files = self._files("checked")
+        with suppress(OSError):
+            (self._folder / "checked").unlink()
+        return files
+
     def _files(self, name: str) -> ClusterFiles | None:
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
             return ClusterFiles.decode(json.loads((self._folder / name).read_text()))

@@ -123,12 +123,19 @@ def finish(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None
     return True
 
 
-def note_used(config: FarmConfig) -> None:
-    """Remember the present files as those with which farmd came up. `go_back` restores them."""
+def snapshot(config: FarmConfig) -> ClusterFiles | None:
+    """As `read`, but farm.toml keeps its `[node]` table. None if the files cannot be read."""
+    with suppress(FarmError, OSError):
+        return replace(read(config), farm_toml=read_text(config.path))
+    return None
+
+
+def note_used(config: FarmConfig, files: ClusterFiles | None = None) -> None:
+    """Remember `files`, or else the present files, as those with which farmd came up. `go_back` restores them."""
     archive = RevisionArchive(config.state_dir)
     try:
-        archive.set_used(replace(read(config), farm_toml=read_text(config.path)))
-    except (FarmError, OSError):
+        archive.set_used(files or snapshot(config))
+    except OSError:
         with suppress(OSError):  # Otherwise `go_back` would restore older files.
             archive.set_used(None)
 

@@ -48,6 +48,17 @@ subprocess.Popen = popen
 main.main()
 """
 """A farmd for which the kernel has no process at first."""
+EDITS_LATE = """
+import os, pathlib, sys
+from farmd.daemon import main
+become, path = os.execv, pathlib.Path(sys.argv[-1])
+def execv(*arguments):
+    path.write_text(path.read_text().replace('delivery = "external"', ""))
+    become(*arguments)
+os.execv = execv
+main.main()
+"""
+"""A farmd whose farm.toml gets another delivery just when it starts again."""
 
 
 @contextmanager
@@ -145,6 +156,20 @@ def test_an_edit_that_nobody_has_applied_takes_no_server_out_of_its_farm(tmp_pat
         arguments = argparse.Namespace(config=config, as_ordered=False)
         assert main._load(arguments)[0].config.farm == "alone"
         assert edited.read_text() == edit
+
+
+def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(tmp_path: Path) -> None:
+    config, edited = tmp_path / "farm.toml", tmp_path / "farm.toml.edited"
+    with farmd(tmp_path, ("-c", EDITS_LATE)) as client:
+        until("it serves", lambda: serves(client))
+        engine = engine_of(config)
+        config.write_text(config.read_text().replace("port = 80\n", "port = 81\n"))
+        reloaded = farmfile.load(config)
+        client.reload()
+        until("the edit is put aside", edited.exists)
+        until("the next one serves", lambda: serves(client))
+        assert "external" not in edited.read_text()
+        assert (farmfile.load(config), engine_of(config)) == (reloaded, engine)
 
 
 def test_farmd_comes_up_on_a_host_that_cannot_have_all_that_farm_toml_gives_it(tmp_path: Path) -> None:

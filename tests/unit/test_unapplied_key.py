@@ -29,6 +29,10 @@ def came_up(home: Path, peers: tuple[str, ...] = ("10.77.0.12",)) -> KeyedConfig
 
 def start_with(home: Path, ring: KeyRing, *, as_ordered: bool = False) -> tuple[KeyRing, str]:
     (home / "farm.key").write_text(ring.render())
+    if as_ordered:
+        files = folder.snapshot(KeyedConfig.load(home / "farm.toml").config)
+        assert files is not None
+        folder.archive_of(home / "farm.toml").note_checked(files)
     newest, told = main._load(argparse.Namespace(config=home / "farm.toml", as_ordered=as_ordered))
     return newest.ring, told
 
