@@ -115,8 +115,9 @@ def without_taken(state: State, view: View, config: Settings | None, planes: tup
 
     The daemons here may hang while the old database runs on. Its clients would then read stale data.
     """
-    left = list(planes)
-    for group in (config or state.settings).fenced:
+    left, used = list(planes), config or state.tables
+    # A node without tables holds nothing. Its files may have more groups than the planes that it has inherited.
+    for group in used.fenced if used else ():
         others = view.members - {state.me}
         shares = (view.share(group, node, state.plane_of) for node in others) if config else (ALL_BUCKETS,)
         for taken in shares:
