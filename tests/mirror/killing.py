@@ -251,6 +251,10 @@ class Killing:
         assert self._other.disk is not None
         mark = self._other.disk.image.with_suffix(".sick")
         mark.touch()
+        # A database whose log is in a second directory may write nothing to this disk for minutes.
+        probe = self._primary.places["data"] / "probe"
+        subprocess.run(["dd", "if=/dev/zero", f"of={probe}", "count=8", "conv=fsync", "status=none"], check=True)
+        probe.unlink()
         self._primary.wait("told of it", lambda status: not status["in_sync"])
         time.sleep(self._dice.uniform(0.0, 2 * _WORK_S))
         mark.unlink()
