@@ -193,6 +193,15 @@ def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(record: 
     assert ClaimRegister not in _kinds(commands)
 
 
+def test_a_half_synced_copy_names_its_connected_peer_as_the_one_to_promote() -> None:
+    """No resync begins while nobody is primary, so waiting for one would not help."""
+    node = _node(replace(RECORD, consistent=False))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, PEER))
+
+    assert "Promote node 2: it then brings" in _refusal(node.handle(0, Ordered(Promote())))
+
+
 def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
     record = replace(RECORD, consistent=False)
 
@@ -345,7 +354,7 @@ def test_a_plain_order_to_resign_waits_for_a_hanging_disk(order: Demote | Stop, 
     else:
         commands = node.handle(0, Ordered(forced := Demote(handover=True, force=True)))
         assert OrderDone(forced) in commands
-        assert "by force" in _refusal(commands)
+        assert "--force" in _refusal(commands)
 
 
 def test_a_node_whose_disk_hangs_does_not_advise_to_promote_a_stale_peer() -> None:
@@ -908,7 +917,7 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
     node.handle(0, PeerSaid(1, GIVEN_UP))
     text = _refusal(node.handle(0, Ordered(Promote())))
     # Its disk may be empty. Whoever gives this copy up then has no data left.
-    steps = ("set up anew", "First look at the files of node 2", "empty", "--accept stale", "--give-up", "deletes this")
+    steps = ("set up anew", "First look at the files of node 2", "empty", "--accept stale", "--give-up", "deletes")
     assert sorted(steps, key=text.index) == list(steps)
 
 

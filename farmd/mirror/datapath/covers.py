@@ -219,7 +219,7 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
     return found
 
 
-def cover_writable(config: MirrorConfig, folder: Path) -> list[Path]:
+def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
     """Put a new cover over each one that somebody has remounted writable. Returns those paths. Raises FarmError.
 
     Programs would take such a cover for the directory, and write into memory. It cannot simply be made read-only again:

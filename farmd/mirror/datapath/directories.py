@@ -77,7 +77,7 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 def clear(config: MirrorConfig, folder: Path) -> None:
     """Unmount the FUSE mounts that ended data paths have left. Covers stay. Only with the agent's lock held."""
-    abort(folder / POINT)  # The kernel does that itself only when the data path's last thread has left its disk.
+    abort(folder / POINT)  # The kernel does that itself only when no thread waits for the disk any more.
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)

@@ -56,7 +56,7 @@ _S = 1_000_000_000
 _RETRY_S = 1.0
 _CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
-_LATE_WRITE_ERROR = "it accepted writes, and reported an error later"
+_LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
 _log = logging.getLogger(__name__)
 
 
@@ -166,7 +166,7 @@ class Agent:
         self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
-            # This copy's disk failed a write. If the receiving process saw that, it has only left a flag file.
+            # This copy's disk has failed. If the receiving process saw that, it has only left a flag file.
             commands += self.core.handle(boot_ns(), on.DiskFailed(_LATE_WRITE_ERROR))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
@@ -301,7 +301,7 @@ class Agent:
             await asyncio.sleep(_RETRY_S)
             if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
                 with contextlib.suppress(FarmError):
-                    for path in covers.cover_writable(self.config, self.folder):
+                    for path in covers.renew_writable_covers(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
                         self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.

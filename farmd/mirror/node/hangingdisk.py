@@ -41,7 +41,7 @@ class DiskWaits:
 
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
-    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` true, and tell the core."""
+    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
     waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
     limit_s = _PEER_TIMEOUTS * timeout_s
     while True:

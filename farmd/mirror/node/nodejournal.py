@@ -36,7 +36,7 @@ The agent makes it in three cases:
 - while it waits for the data path to write "everything" into the journal.
 """
 UNTRUSTED = "receiver/untrusted"
-"""This file says that the copy's disk has failed a write.
+"""This file says that the copy's disk has failed a read or a write.
 
 The agent or the receiving process (`cext/mirror/syncs.c`) makes it. It is removed when a resync has read the whole copy
 from the disk and made it equal.
@@ -122,7 +122,7 @@ class NodeJournal:
                 raise
 
     def distrust(self) -> None:
-        """Flag the copy as untrusted: its disk failed a write. The checksum engine's memos are deleted."""
+        """Flag the copy as untrusted: its disk failed a read or write. The checksum engine's memos are deleted."""
         self._has_failed = self._has_failed_anew = True
         with suppress(FileExistsError):  # Any file of that name counts. Do not open it: the receiver may be hostile.
             os.mknod(self._untrusted)

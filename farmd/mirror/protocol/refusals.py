@@ -81,7 +81,7 @@ def out_of_touch(state: MirrorState) -> Refused:
             f"{peer} was set up anew, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this copy. To keep this copy and overwrite the other",
+            f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files",
             Accept.STALE.word,
         )
     return Refused(
@@ -98,6 +98,8 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end; only if it is lost for good"
+    if state.peer_hello is not None and state.peer_hello.consistent:
+        step = f"Promote {peer}: it then brings this copy up to date; only if its copy is not to count"
     if state.has_stale_peer:
         step = (
             f"This copy has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
@@ -162,7 +164,7 @@ def not_first(state: MirrorState) -> Refused:
 
 def peer_serves(state: MirrorState) -> Refused:
     """The peer is primary and connected."""
-    step = "Use swap: it hands over without losing anything."
+    step = f"Use swap on {state.peer_name}: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
         step = "Wait until both are in sync, then swap there. Or demote it there, and lose what this copy lacks."
     return Refused("promote", f"{state.peer_name} is primary", step)

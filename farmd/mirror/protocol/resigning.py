@@ -4,8 +4,9 @@
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 
-A primary whose disk hangs can make nothing durable, so an order waits for the disk, which may only be busy. With
-`force`, or when the hang is overdue, the primary steps down instead. The copies are then as after a crash.
+A primary whose disk hangs can make nothing durable, and that disk may only be busy. So the agent refuses a new order,
+and an earlier order or a signal waits here. With `force`, or when the hang has lasted for three minutes
+(`hangingdisk.HANDOVER_PEER_TIMEOUTS`), the primary steps down instead. The copies are then as after a crash.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     """Begin to resign, or refuse that."""
     if order.force and state.disk_hangs and (waiting := state.resign_order) is not None and waiting is not order:
-        state.refuse(waiting, refusals.wrong_role("resign", "leaving its disk by force", "See its status."))
+        doing = "stepping down without waiting for its disk: a later order had --force"
+        state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See its status."))
         state.resign_order = order
         _leave_hanging_disk(state, now_ns)
     elif isinstance(order, Stop):
