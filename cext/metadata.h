@@ -6,12 +6,19 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/limits.h>
+#include <stdint.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/xattr.h>
 #include <unistd.h>
 #include "newcalls.h"
 #include "procpath.h"
+
+// The most bytes of extended attributes that the checksum engine carries for one inode. An attribute takes its name,
+// its value, and XATTR_LENGTHS_BYTES for their lengths.
+#define XATTRS_MAX	    (256u << 10)
+#define XATTR_LENGTHS_BYTES (sizeof(uint16_t) + sizeof(uint32_t))
 
 // Not for a symbolic link, which has no mode of its own.
 static inline int give_mode(int fd, mode_t mode)
@@ -39,6 +46,26 @@ static inline int give_attribute(int fd, const char *name, const void *value, si
 static inline int take_attribute(int fd, const char *name)
 {
 	return removexattr(proc_path(fd).text, name);
+}
+
+// Makes a directory for a resync, which sets its attributes later. A new directory inherits its parent's default ACL
+// twice, and ext4 may have room for it only once. Then the parent is without that ACL for a moment. If the resync ends
+// in that moment, the next one sets the parent's attributes, because a name in it still differs or is in the log.
+static inline int make_directory(int parent, const char *name)
+{
+	static const char inherited[] = "system.posix_acl_default";
+	char acl[XATTR_SIZE_MAX];
+	int done = mkdirat(parent, name, 0700), error = errno;
+	ssize_t size = done && error == ENOSPC ? getxattr(proc_path(parent).text, inherited, acl, sizeof(acl)) : 0;
+
+	if (size > 0 && !take_attribute(parent, inherited)) {
+		done = mkdirat(parent, name, 0700);
+		error = errno;
+		if (give_attribute(parent, inherited, acl, (size_t)size, 0))
+			return -1;
+	}
+	errno = error;
+	return done;
 }
 
 #endif

@@ -8,7 +8,7 @@
 #include <sys/syscall.h>
 #include <sys/sysmacros.h>
 #include <unistd.h>
-#include "../bulk.h"
+#include "../holes.h"
 #include "../metadata.h"
 #include "apply.h"
 
@@ -24,7 +24,7 @@ int apply_make(int folder, const struct entry_message *wanted)
 			return -1;
 		return close(fd);
 	case S_IFDIR:
-		return mkdirat(folder, wanted->name, 0700);
+		return make_directory(folder, wanted->name);
 	case S_IFLNK:
 		return symlinkat(wanted->link_text, folder, wanted->name);
 	default:
@@ -142,7 +142,7 @@ static int make_folder(int root, const char *path, const char *name, folder_made
 	if (there && S_ISDIR(entry.meta.mode))
 		return 0;
 	if (fd < 0 || (there && unlinkat(fd, name, 0) && errno != ENOENT) ||
-	    (mkdirat(fd, name, 0700) && errno != EEXIST))
+	    (make_directory(fd, name) && errno != EEXIST))
 		return -1;
 	made(context, path, there);
 	return 0;
@@ -197,7 +197,7 @@ int apply_link(int root, const char *path, uint64_t inode, int folder, const cha
 
 int apply_data(int fd, uint64_t offset, const void *data, size_t length)
 {
-	return write_fully(fd, data, length, offset) < length ? -1 : 0;
+	return write_keeping_holes(fd, data, length, offset);
 }
 
 int apply_zeros(int fd, uint64_t offset, uint64_t length, int hole)
@@ -209,7 +209,7 @@ int apply_zeros(int fd, uint64_t offset, uint64_t length, int hole)
 	while (length) {
 		size_t step = length < BLOCK_SIZE ? (size_t)length : BLOCK_SIZE;
 
-		if (apply_data(fd, offset, zeros, step))
+		if (write_fully(fd, zeros, step, offset) < step)
 			return -1;
 		offset += step;
 		length -= step;

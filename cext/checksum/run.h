@@ -19,8 +19,7 @@
 #define PATH_BYTES 32768u     // the longest path below the directory, its 0 included
 #define LINK_BYTES 4096u      // the longest text of a symbolic link, its 0 included
 #define NAME_BYTES 256u
-#define XATTRS_MAX (256u << 10) // of one inode, all together
-#define ROUNDS	   3		// most listings of a directory that keeps changing
+#define ROUNDS	   3 // most listings of a directory that keeps changing
 
 // Nothing passes while `allowed_bytes` is negative. Guarded by the run's lock.
 struct rate_limiter {

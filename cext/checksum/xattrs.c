@@ -45,7 +45,7 @@ static int read_one(const char *path, int follow, const char *name, struct buffe
 
 	if (length < 0)
 		return errno == ENODATA ? 0 : -1;
-	if (to->used + sizeof(uint16_t) + strlen(name) + sizeof(uint32_t) + (size_t)length > XATTRS_MAX) {
+	if (to->used + XATTR_LENGTHS_BYTES + strlen(name) + (size_t)length > XATTRS_MAX) {
 		errno = E2BIG;
 		return -1;
 	}
@@ -134,17 +134,11 @@ static int has_name(const struct buffer *xattrs, const char *wanted)
 	return 0;
 }
 
-int xattrs_write(int fd, const struct buffer *wanted)
+static int give_all(int fd, const struct buffer *wanted)
 {
 	struct reader r = read_buffer(wanted);
-	char names[LIST_MAX], name[NAME_BYTES];
-	ssize_t length = list(proc_path(fd).text, 1, names);
+	char name[NAME_BYTES];
 
-	if (length < 0)
-		return -1;
-	for (char *at = names; at < names + length; at += strlen(at) + 1)
-		if (!has_name(wanted, at) && take_attribute(fd, at) && errno != ENODATA)
-			return -1;
 	while (wanted->used && r.at < r.end && !r.bad) {
 		take_string(&r, name, sizeof(name));
 		uint32_t size = take_u32(&r);
@@ -154,4 +148,25 @@ int xattrs_write(int fd, const struct buffer *wanted)
 			return -1;
 	}
 	return 0;
+}
+
+int xattrs_write(int fd, const struct buffer *wanted)
+{
+	char names[LIST_MAX];
+	ssize_t length = list(proc_path(fd).text, 1, names);
+
+	if (length < 0)
+		return -1;
+	for (char *at = names; at < names + length; at += strlen(at) + 1)
+		if (!has_name(wanted, at) && take_attribute(fd, at) && errno != ENODATA)
+			return -1;
+	if (!give_all(fd, wanted))
+		return 0;
+	if (errno != ENOSPC)
+		return -1;
+	// On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
+	// ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
+	for (char *at = names; at < names + length; at += strlen(at) + 1)
+		take_attribute(fd, at);
+	return give_all(fd, wanted);
 }

@@ -145,6 +145,8 @@ int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count
 int mirror_lost_a_write(int fd);
 // Makes a hole: the range reads as zeros, and the file's size stays. 0 or -errno.
 int mirror_punch(int fd, uint64_t offset, uint64_t length);
+// See write_keeping_holes() in ../holes.h. 0 or -errno.
+int mirror_write_keeping_holes(int fd, const char *data, size_t size, uint64_t offset);
 
 // open_regular() of ../regular.h. Returns a descriptor or -errno.
 int mirror_open_regular(int dir, const char *name, int flags);
@@ -159,6 +161,7 @@ int mirror_give_mode(int fd, uint32_t mode);
 int mirror_give_mtime(int fd, int64_t seconds, uint32_t nanoseconds);
 int mirror_give_attribute(int fd, const char *name, const char *value, size_t size);
 int mirror_take_attribute(int fd, const char *name);
+int mirror_make_directory(int parent, const char *name);
 
 struct receiver_config {
 	int backing;

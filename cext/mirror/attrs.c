@@ -8,6 +8,7 @@
 #include <unistd.h>
 #include <linux/xattr.h>
 #include "datapath.h"
+#include "../metadata.h"
 
 static void fill_attr_out(struct fuse_attr_out *out, const struct stat *st)
 {
@@ -304,6 +305,31 @@ static void after_xattr(struct mirror *fs, struct inode *inode, int fd, bool dro
 	atomic_store(&inode->mode, st.st_mode);
 }
 
+// XFS and Btrfs take more attributes than a resync can list or carry. Refuse those, as ext4 does when it has no room.
+// The kernel locks the inode for a change of its attributes. 0 or -errno.
+static int set_within_limits(int fd, const struct change *change)
+{
+	char names[XATTR_LIST_MAX];
+	ssize_t old = inode_getxattr(fd, change->name, NULL, 0);
+
+	if (old < (ssize_t)change->data_len) {
+		size_t added = old < 0 ? strlen(change->name) + 1 : 0;
+		size_t bytes = XATTR_LENGTHS_BYTES + strlen(change->name) + change->data_len;
+		// Leaves room for one more name: XFS lists an ACL under two.
+		ssize_t length = inode_listxattr(fd, names, XATTR_LIST_MAX - XATTR_NAME_MAX - added);
+
+		for (ssize_t at = 0; at < length; at += (ssize_t)strlen(names + at) + 1) {
+			ssize_t size = strcmp(names + at, change->name) ? inode_getxattr(fd, names + at, NULL, 0) : -1;
+
+			if (size >= 0)
+				bytes += XATTR_LENGTHS_BYTES + strlen(names + at) + (size_t)size;
+		}
+		if (length == -ERANGE || length == -E2BIG || bytes > XATTRS_MAX)
+			return -ENOSPC;
+	}
+	return inode_setxattr(fd, change->name, change->data, change->data_len, (int)change->frame.mode);
+}
+
 struct xattr_change {
 	struct change *change;
 	bool drop_sgid;
@@ -324,7 +350,7 @@ static int make_xattr_change(struct worker *worker, struct inode *inode, struct 
 	if (fd < 0)
 		error = fd;
 	else if (change->frame.op == WIRE_SETXATTR)
-		error = inode_setxattr(fd, change->name, change->data, change->data_len, (int)change->frame.mode);
+		error = set_within_limits(fd, change);
 	else
 		error = inode_delxattr(fd, change->name);
 	if (!error) {

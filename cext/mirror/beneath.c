@@ -56,3 +56,8 @@ int mirror_take_attribute(int fd, const char *name)
 {
 	return or_errno(take_attribute(fd, name));
 }
+
+int mirror_make_directory(int parent, const char *name)
+{
+	return or_errno(make_directory(parent, name));
+}

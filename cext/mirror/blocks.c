@@ -11,7 +11,7 @@
 #include <xxh_x86dispatch.h> // the fastest variant of this processor, chosen at run time
 #endif
 #include "api.h"
-#include "../bulk.h"
+#include "../holes.h"
 #include "../lostwrite.h"
 
 int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count, uint8_t *digests)
@@ -44,4 +44,9 @@ int mirror_lost_a_write(int fd)
 int mirror_punch(int fd, uint64_t offset, uint64_t length)
 {
 	return fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)offset, (off_t)length) ? -errno : 0;
+}
+
+int mirror_write_keeping_holes(int fd, const char *data, size_t size, uint64_t offset)
+{
+	return write_keeping_holes(fd, data, size, offset) ? -errno : 0;
 }

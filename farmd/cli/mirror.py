@@ -322,6 +322,7 @@ def verify(
         if result["counters"]["errors"]:
             step = (
                 "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
+                "remove files with more than 256 KiB of extended attributes or 64 KiB of their names, "
                 "and unmount what is mounted in the directory on either node. Then run it again"
             )
         raise Unhealthy(f"mirror {name}", cause, step)

@@ -63,6 +63,16 @@ def punch(fd: int, offset: int, length: int) -> None:
     checked(library()[1].mirror_punch(fd, offset, length))
 
 
+def write_keeping_holes(fd: int, data: bytes, offset: int) -> None:
+    """Write all of `data`, except for pages of zeros that fall into a hole. Raises OSError."""
+    checked(library()[1].mirror_write_keeping_holes(fd, data, len(data), offset))
+
+
+def make_directory(parent: int, name: bytes) -> None:
+    """Make a directory with mode 0700, also if it has no room for the ACLs that it would inherit. Raises OSError."""
+    checked(library()[1].mirror_make_directory(parent, name))
+
+
 def pause_received(ms: int) -> None:
     """Pause every stream that this process receives, for `ms` milliseconds from now; 0: resume at once."""
     library()[1].receiver_pause(ms)

@@ -10,6 +10,7 @@ stream is attached: every later change goes to both nodes.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import random
@@ -223,13 +224,15 @@ class Resync:
             raise SourceUnreadable("resync", cause, step)
         if counters["errors"] or counters["files_changing"]:
             cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
-            for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
-                cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
             step = (
                 "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
-                "stop the program that holds a lease on it or writes to it without the mirror. The resync is tried "
-                "again. What you remove on the primary is removed from both copies"
+                "stop the program that holds a lease on it or writes to it without the mirror"
             )
+            for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
+                cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
+                if one.error == errno.E2BIG:
+                    step = "It has too many extended attributes: copy it to another name without them, and remove it"
+            step += ". The resync is tried again. What you remove on the primary is removed from both copies"
             raise FarmError("resync", cause, step)
         await self.attach_stream(primary, epoch)
 

@@ -69,7 +69,19 @@ def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
     have, c = _extended(fd), library()[1]
     for name in have.keys() - wanted.keys():
         checked(c.mirror_take_attribute(fd, bytes.fromhex(name)))
-    for name, value in wanted.items():
-        if have.get(name) != value:
-            data = bytes.fromhex(value)
-            checked(c.mirror_give_attribute(fd, bytes.fromhex(name), data, len(data)))
+    try:
+        _give_extended(fd, {name: value for name, value in wanted.items() if have.get(name) != value})
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        # On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
+        # ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
+        for name in wanted:
+            c.mirror_take_attribute(fd, bytes.fromhex(name))
+        _give_extended(fd, wanted)
+
+
+def _give_extended(fd: int, extended: dict[str, str]) -> None:
+    for name, value in extended.items():
+        data = bytes.fromhex(value)
+        checked(library()[1].mirror_give_attribute(fd, bytes.fromhex(name), data, len(data)))

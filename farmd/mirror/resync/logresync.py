@@ -95,7 +95,8 @@ class LogResync:
                     "folders are nested too deeply for a resync from this log",
                     "Everything is compared",
                 ) from error
-            if isinstance(error, OSError) and error.errno in DISK_ERRORS:  # A full comparison names the bad files.
+            # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
+            if isinstance(error, OSError) and error.errno in (*DISK_ERRORS, errno.E2BIG):
                 raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({reason(error)})"

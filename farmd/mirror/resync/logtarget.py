@@ -19,7 +19,15 @@ from farmd.base.errors import PeerError
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inodepaths import join
 from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.native import DIGEST_BYTES, digest_blocks, excludes, lost_a_write, punch
+from farmd.mirror.datapath.native import (
+    DIGEST_BYTES,
+    digest_blocks,
+    excludes,
+    lost_a_write,
+    make_directory,
+    punch,
+    write_keeping_holes,
+)
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 
@@ -116,7 +124,7 @@ class LogResyncTarget:
                 self._note_missing(meta["p"])
                 return
             self._clear(path)
-            os.mkdir(_name(path), 0o700, dir_fd=self._parent(path))
+            make_directory(self._parent(path), _name(path))
         if "names" in meta:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
 
@@ -202,7 +210,7 @@ class LogResyncTarget:
 
     def _write_data(self, meta: Meta, data: bytes) -> None:
         if self._file is not None:
-            write_all(self._file[0], data, int(meta["o"]))
+            write_keeping_holes(self._file[0], data, int(meta["o"]))
 
     def _make_hole(self, meta: Meta, _: bytes) -> None:
         if self._file is None:
