@@ -63,6 +63,9 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         two.wait("primary", lambda status: status["role"] == "primary", 8)
         trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"], 30)["trouble"]
         assert "A disk of the receiving server has failed" in trouble
+        two.ctl("stop")
+        why = one.wait("alone", lambda status: status["role"] == "waiting" and not status["peer"]["connected"])["why"]
+        assert "until its file system is mended" in why
 
 
 @pytest.mark.parametrize("order", ["stop", "demote"])

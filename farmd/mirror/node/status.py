@@ -101,6 +101,10 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
     """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
+    is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
+    if is_broken and not status.connected and why_unreachable(agent.config, agent.folder):
+        # Each resync that fails ends the connection. The core would take that for a peer that does not run.
+        return "this copy cannot be brought up to date until its file system is mended"
     is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
         return status.why + _snapshot_text(agent, status.phase)
