@@ -303,6 +303,24 @@ def test_a_primary_whose_disk_fails_hands_over_only_to_a_peer_in_sync() -> None:
     assert StopServing in _kinds(node.handle(0, DiskFailed("Input/output error", is_log=True)))
 
 
+@pytest.mark.parametrize(
+    ("events", "begins"),
+    [
+        ((Ordered(ResyncOrder()), DiskFailed("EIO")), False),
+        ((DiskFailed("EIO"), Ordered(ResyncOrder(by_person=False))), False),
+        ((DiskFailed("EIO"), Ordered(ResyncOrder())), True),
+    ],
+)
+def test_only_a_person_who_orders_it_after_the_failure_resyncs_from_a_failed_disk(
+    events: tuple[Ordered | DiskFailed, ...], begins: bool
+) -> None:
+    node = _primary()
+    for event in (*events, PeerConnected(1)):
+        node.handle(0, event)
+
+    assert (BecomeTarget in _said(node.handle(0, PeerSaid(1, PEER)))) == begins
+
+
 def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync() -> None:
     node = _synced()
     assert _said(node.handle(0, DiskHangs("it hangs"))) == [Hello]

@@ -120,7 +120,7 @@ class Comparisons:
             if self._repair_is_open:
                 # The repair was interrupted. No log names the files that are half repaired, so everything must be
                 # compared.
-                self._post(on.Ordered(ResyncOrder()))
+                self._post(on.Ordered(ResyncOrder(by_person=False)))
         result = self._outcome(counters, found) | {"repaired": order.repair}
         not_compared = counters["errors"] + counters["files_changing"]
         differences = 0 if order.repair else result["differences"]

@@ -120,7 +120,7 @@ def _resync(state: MirrorState, order: ResyncOrder) -> None:
     if state.split_brain:
         state.refuse(order, refusals.split(state, "resync"))
         return
-    source.compare_everything(state)
+    source.compare_everything(state, by_person=order.by_person)
     state.done(order)
 
 

@@ -48,6 +48,9 @@ class Demote:
 class ResyncOrder:
     """Compare everything with the peer and send what differs, whatever the activity logs say. For a primary."""
 
+    by_person: bool = True
+    """A person who orders this vouches for the primary's copy, also after its disk has failed. The agent cannot."""
+
 
 @dataclass(frozen=True, slots=True)
 class VerifyOrder:

@@ -42,7 +42,7 @@ def why_no_resync(state: MirrorState) -> str:
 
 
 def is_resync_halted(state: MirrorState) -> bool:
-    """Whether this primary runs no resync, and begins none before a person has done what `why_no_resync` says."""
+    """Whether this primary runs no resync, and begins none while the reason in `why_no_resync` lasts."""
     is_idle = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE
     return is_idle and not state.compare_all_next and bool(why_no_resync(state))
 
@@ -164,9 +164,10 @@ def on_space_freed(state: MirrorState) -> None:
         state.compare_all_next |= state.peer_hello is not None and state.peer_hello.full
 
 
-def compare_everything(state: MirrorState) -> None:
+def compare_everything(state: MirrorState, *, by_person: bool) -> None:
     """An order to resync: disconnect the peer, and compare everything when it is back."""
-    state.compare_all_next, state.disk_failed = True, False  # by this order the administrator vouches for this copy
+    state.disk_failed &= not by_person
+    state.compare_all_next = not state.disk_failed
     if state.session is not None:
         state.out.append(Disconnect(state.session, "a full comparison was ordered"))
     state.out.append(MarkEverything())  # A restart forgets `compare_all_next`, but not what the activity log says.
