@@ -99,11 +99,11 @@ def test_only_a_regular_file_with_a_record_says_that_the_copy_is_untouched(
 ) -> None:
     snapshot = CopySnapshot(folder, CONFIG)
     snapshot.before.write_bytes(SLOT)
-    assert snapshot.untouched_record == RECORD
+    assert snapshot.record_if_unchanged == RECORD
     snapshot.before.unlink()
     PLANTED[what](snapshot.before, raw_disk)
 
-    assert [snapshot.untouched_record] == [None]
+    assert [snapshot.record_if_unchanged] == [None]
     snapshot.begin_change()
     assert list((folder / RECEIVER_FOLDER).iterdir()) == []
 

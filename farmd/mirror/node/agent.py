@@ -322,7 +322,7 @@ class Agent:
 
     def _post_if_unchanged(self) -> None:
         """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
-        before = self.snapshot.untouched_record
+        before = self.snapshot.record_if_unchanged
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
             self.post(on.CopyIsIntact(before, from_snapshot=False))
 

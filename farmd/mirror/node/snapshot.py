@@ -74,7 +74,7 @@ class CopySnapshot:
         return None if self._is_damaged else _read(self._path)
 
     @property
-    def untouched_record(self) -> MirrorRecord | None:
+    def record_if_unchanged(self) -> MirrorRecord | None:
         """The record that belongs to the copy itself, if the resync has not changed it yet."""
         return _read(self.before)
 

@@ -227,7 +227,7 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
         return ""
     if (kept := agent.snapshot.record) is not None:
         return f"; its last consistent state ({kept.generation}) is kept: promote --accept stale restores that state"
-    if agent.snapshot.untouched_record is not None:
+    if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this copy is still consistent"
     only_one = "; until that ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")

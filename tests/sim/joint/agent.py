@@ -188,7 +188,7 @@ class SimAgent(agent.Agent):
             ),
             secondary=SimpleNamespace(receiving=False, progress=None),
             snapshot=SimpleNamespace(
-                look=self._look_at_snapshot, check=_nothing, record=None, untouched_record=None, lost=""
+                look=self._look_at_snapshot, check=_nothing, record=None, record_if_unchanged=None, lost=""
             ),
             resync=SimpleNamespace(running=None, progress=lambda: None, last=None, failures_for_room=0),
             throttle=SimpleNamespace(shown=dict),
