@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The one way into a replicated directory: openat2(2), which never leaves it, follows no symlink and enters no mount.
+// Opens a path below a replicated directory by openat2(2): never out of it, and through no symlink. It enters other
+// mounts unless the caller passes RESOLVE_NO_XDEV.
 #ifndef FARM_BENEATH_H
 #define FARM_BENEATH_H
 

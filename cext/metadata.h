@@ -43,14 +43,15 @@ static inline int give_attribute(int fd, const char *name, const void *value, si
 	return setxattr(proc_path(fd).text, name, value, size, flags);
 }
 
-static inline int take_attribute(int fd, const char *name)
+static inline int remove_attribute(int fd, const char *name)
 {
 	return removexattr(proc_path(fd).text, name);
 }
 
 // Makes a directory for a resync, which sets its attributes later. A new directory inherits its parent's default ACL
-// twice, and ext4 may have room for it only once. Then the parent is without that ACL for a moment. If the resync ends
-// in that moment, the next one sets the parent's attributes, because a name in it still differs or is in the log.
+// as its access ACL and as its default ACL. If ext4 lacks room for both, this function removes the parent's ACL, makes
+// the directory, and puts the ACL back. If the resync ends in between, the next one sets the parent's attributes,
+// because a name in it still differs or is in the log.
 static inline int make_directory(int parent, const char *name)
 {
 	static const char inherited[] = "system.posix_acl_default";
@@ -58,7 +59,7 @@ static inline int make_directory(int parent, const char *name)
 	int done = mkdirat(parent, name, 0700), error = errno;
 	ssize_t size = done && error == ENOSPC ? getxattr(proc_path(parent).text, inherited, acl, sizeof(acl)) : 0;
 
-	if (size > 0 && !take_attribute(parent, inherited)) {
+	if (size > 0 && !remove_attribute(parent, inherited)) {
 		done = mkdirat(parent, name, 0700);
 		error = errno;
 		if (give_attribute(parent, inherited, acl, (size_t)size, 0))

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The tree of a mirror of several directories. Its root holds nothing but a mount point for each directory, which is
-// called a part. mirror/compose.c makes this root, a read-only tmpfs that is mounted nowhere. By that it is recognised:
-// a directory that is replicated alone can be written. Below a part no other mount is entered.
+// called a part. mirror/compose.c makes this root, a read-only tmpfs that is mounted nowhere. has_parts() recognises
+// it by that: a single replicated directory is always writable. Below a part no other mount is entered.
 #ifndef FARM_PARTS_H
 #define FARM_PARTS_H
 

@@ -15,7 +15,8 @@ static uint64_t bytes_of_bits(uint8_t bits)
 
 // Turns a group's planes, which have one bit for each bucket, into the filter's states, which have one byte. Writes
 // eight states at a time and each once, because the filter may be reading them: bucket_state() in ebpf/table.h.
-// FARM_SEND_ON and FARM_FORMER follow from the planes: see enum farm_state.
+// FARM_SEND_ON follows from the planes (enum farm_state). FARM_FORMER also depends on what `states` held before, so the
+// caller must not clear them.
 static void farm_write_planes(uint64_t *states, const uint8_t *own, const uint8_t *held, const uint8_t *fresh,
 			      const uint8_t *bereft, int directed)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The one way to the files among a receiver's records. Needs _GNU_SOURCE.
+// Opens files where a hostile receiver can write, such as those in the receiver's folder. Needs _GNU_SOURCE.
 #ifndef FARM_REGULAR_H
 #define FARM_REGULAR_H
 

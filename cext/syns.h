@@ -108,8 +108,9 @@ static int judge_syn(int program_fd, struct farm_syn *syn)
 // Returns the number to go on with, or 0 if none is left.
 //
 // A filter in a driver does not see what the stack gets here. If our application is gone, too, the stack would refuse
-// clients whom another node can serve (ebpf/guard.h). So the filter is asked first. It gets one of these SYNs itself,
-// to raise the alarm; not all, because in delivery `directed` it keeps each anew, and this would never end.
+// clients whom another node can serve (ebpf/guard.h). So `explain` is asked first. Only the first SYN without a
+// listener is run through the filter, which raises the alarm. In delivery `directed` the filter would store each such
+// SYN again, and the replay would never end.
 static uint64_t farm_replay_syns(const struct farm_programs *programs, void *memory, const uint8_t *planes, uint64_t at,
 				 uint32_t most, uint32_t *answered)
 {

@@ -23,7 +23,8 @@ static struct digest equal_key(const struct target *target, uint64_t version, ui
 	return digest_of(&target->run.secret, words, sizeof(words));
 }
 
-// Spares the next round this file, if a busy neighbour has the directory listed again. Without memory it is compared.
+// Lets the next round skip this file, in case a busy file makes it list the directory again. If the allocation fails,
+// the file is compared again.
 static void note_equal(struct target *target, uint64_t version, uint64_t inode)
 {
 	hashset_add(&target->equal_files, equal_key(target, version, inode, target->round + 1));
@@ -378,9 +379,9 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 		job->unreadable = 1;
 		run_report(run, CHECKSUM_UNREADABLE, (int)(code & 4095), job->folder->path, job->name);
 	}
-	slot->busy = 0;
+	slot->in_use = 0;
 	slot->job = NULL;
-	target->busy--;
+	target->slots_in_use--;
 	job->requests--;
 	return job->requests || job->at < job->meta.size ? 0 : job_finish(target, job);
 }

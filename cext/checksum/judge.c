@@ -206,7 +206,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	if (verdict->is == NAME_NEW)
 		return 0;
 	verdict->shared = is_shared(target, listing, wanted, mine);
-	if (!verdict->shared || !target->writes) // a comparison looks at the contents of a shared file as well
+	if (!verdict->shared || !target->writes) // a reporting pass looks at the contents of a shared file as well
 		return judge_contents(target, listing, wanted, verdict);
 	verdict->is = NAME_NEW;
 	return 0;

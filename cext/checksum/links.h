@@ -12,9 +12,9 @@ struct link_path {
 };
 
 struct link_name {
-	uint64_t source, target; // inode numbers; target 0: a comparison has found no copy
+	uint64_t source, target; // inode numbers; target 0: a reporting pass has found no copy
 	char *path;		 // the name that was seen first
-	struct link_path *alike; // in a comparison: names without a difference so far
+	struct link_path *alike; // in a reporting pass: names without a difference so far
 	int reported;		 // a difference was reported for some name of this inode
 	struct file_job *job;	 // compares the inode's contents at this moment; may be NULL
 	int may_differ;		 // the last such job found the file changed or unreadable

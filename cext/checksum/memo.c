@@ -223,7 +223,7 @@ int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
 
 	if (!run->options->memo_path || !memo->trusted_system)
 		return 0;
-	int keeps = plan->id.low || plan->id.high; // a comparison uses a memo, but writes none
+	int keeps = plan->id.low || plan->id.high; // a reporting pass uses a memo, but writes none
 
 	clock_gettime(CLOCK_REALTIME_COARSE, &clock);
 	memo->before_ns = clock.tv_sec * 1000000000ll + clock.tv_nsec - SLACK_NS;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Makes one name like the source's, by the verdict of judge.c: type, links, metadata. Contents follow in contents.c.
 //
-//   verdict          a copying pass                                    a comparison
+//   verdict          a copying pass                                    a reporting pass
 //   NAME_EQUAL       nothing                                           nothing
 //   NAME_FOLDER      lists it, if a limited run includes all below it  the same
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
@@ -37,8 +37,8 @@ int remove_entry(struct target *target, struct listing *listing, const struct en
 	return 0;
 }
 
-// Makes a name that is missing. Regular files get their contents afterwards. A comparison makes nothing: it only counts
-// the bytes of a file, or lists a directory.
+// Makes a name that is missing. Regular files get their contents afterwards. A reporting pass makes nothing: it only
+// counts the bytes of a file, or lists a directory.
 static int create(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	struct entry mine = {0};

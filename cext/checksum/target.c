@@ -85,7 +85,7 @@ static struct slot *slot_of(struct target *target, struct reader *body)
 	uint32_t number = take_u32(body);
 	struct slot *slot = &target->slots[number % WINDOW];
 
-	if (!body->bad && slot->busy && slot->number == number && __atomic_load_n(&slot->asked, __ATOMIC_ACQUIRE))
+	if (!body->bad && slot->in_use && slot->number == number && __atomic_load_n(&slot->asked, __ATOMIC_ACQUIRE))
 		return slot;
 	run_fail(&target->run, EPROTO,
 		 "the peer sent invalid data: an answer to a request that this node did not make");
@@ -115,8 +115,8 @@ static int take_entries(struct target *target, struct slot *slot, struct reader 
 	if (listing_end(target, listing, flags, error))
 		return -1;
 	slot->listing = NULL;
-	slot->busy = 0;
-	target->busy--;
+	slot->in_use = 0;
+	target->slots_in_use--;
 	return 0;
 }
 
@@ -225,7 +225,7 @@ static struct slot *free_slot(struct target *target)
 	for (unsigned int i = 0; i < WINDOW; i++) {
 		struct slot *slot = &target->slots[i];
 
-		if (!slot->busy) {
+		if (!slot->in_use) {
 			slot->number = target->next_number++ * WINDOW + i;
 			return slot;
 		}
@@ -262,7 +262,7 @@ static unsigned int listings(const struct target *target)
 // Keeps the window full. Contents are asked for before further lists, so that few files wait.
 static int ask_more(struct target *target)
 {
-	while (target->busy < WINDOW) {
+	while (target->slots_in_use < WINDOW) {
 		struct slot *slot = free_slot(target);
 		int asked = 1;
 
@@ -274,8 +274,8 @@ static int ask_more(struct target *target)
 			return 0;
 		if (asked < 0)
 			return -1;
-		slot->busy = asked;
-		target->busy += (unsigned int)asked;
+		slot->in_use = asked;
+		target->slots_in_use += (unsigned int)asked;
 	}
 	return 0;
 }
@@ -288,9 +288,9 @@ static int reconcile_folders(struct target *target)
 	target->memo.before_ns = INT64_MAX;
 	for (target->round = 0; target->round < ROUNDS; target->round++) {
 		do {
-			if (ask_more(target) || (target->busy && take_frame(target)))
+			if (ask_more(target) || (target->slots_in_use && take_frame(target)))
 				return -1;
-		} while (target->busy || target->first_job || target->todo.next < target->todo.count);
+		} while (target->slots_in_use || target->first_job || target->todo.next < target->todo.count);
 		todo_free(&target->todo);
 		target->todo = target->again;
 		memset(&target->again, 0, sizeof(target->again));

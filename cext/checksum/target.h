@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The target: the side that is made equal. A *copying pass* changes its tree; a *comparison* only reports what differs.
+// The target: the side that is made equal. A *copying pass* changes its tree; a *reporting pass* only says what
+// differs.
 // The target leads the run: compares directories by digest, asks for the lists of those that differ, then for the
 // blocks of files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and
 // hash.
@@ -53,7 +54,7 @@ struct file_job {
 
 struct listing {
 	struct folder *folder;
-	int fd; // -1: not opened yet, or this is a comparison and the target has no such directory
+	int fd; // -1: not opened yet, or this is a reporting pass and the target has no such directory
 	struct hashset seen;
 	struct meta self;
 	struct buffer self_xattrs;
@@ -65,7 +66,7 @@ struct listing {
 // A request under way.
 struct slot {
 	uint32_t number;
-	int busy;
+	int in_use;
 	int asked; // an answer may come. ask() sets this after the other fields; slot_of() reads it before them
 	struct listing *listing;
 	struct file_job *job;
@@ -83,14 +84,14 @@ struct target {
 	struct todo todo, again;	   // to be listed in this round; in the next round
 	unsigned int round;		   // 0, then one more each time `again` becomes `todo`; not a round of a resync
 	struct hashset made;		   // directories that this run made; their metadata are not reported
-	struct hashset busy_files;	   // inode_key() of files whose contents changed in the last round
+	struct hashset busy_files;	   // inode_key() of files whose contents changed in the final round
 	struct hashset equal_files;	   // equal_key() of large files that the next round need not compare
 	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
 	struct slot slots[WINDOW];
-	unsigned int busy;
+	unsigned int slots_in_use;
 	uint32_t next_number;
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
-	int writes;			       // a copying pass, not only a comparison
+	int writes;			       // a copying pass, not only a reporting pass
 	int has_changed;
 	int scanned, committed;
 	uint64_t probed;
@@ -155,8 +156,8 @@ struct verdict {
 };
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict);
 struct links *links_of(struct target *target, const struct listing *listing);
-// Notes that the source's inode has this name, and that its copy on the target is `inode`. `inode` is 0 if a comparison
-// found no copy.
+// Notes that the source's inode has this name, and that its copy on the target is `inode`. `inode` is 0 if a reporting
+// pass found no copy.
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 	       uint64_t inode);
 int meta_same(const struct meta *a, const struct meta *b);

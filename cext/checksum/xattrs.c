@@ -158,7 +158,7 @@ int xattrs_write(int fd, const struct buffer *wanted)
 	if (length < 0)
 		return -1;
 	for (char *at = names; at < names + length; at += strlen(at) + 1)
-		if (!has_name(wanted, at) && take_attribute(fd, at) && errno != ENODATA)
+		if (!has_name(wanted, at) && remove_attribute(fd, at) && errno != ENODATA)
 			return -1;
 	if (!give_all(fd, wanted))
 		return 0;
@@ -167,6 +167,6 @@ int xattrs_write(int fd, const struct buffer *wanted)
 	// On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
 	// ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
 	for (char *at = names; at < names + length; at += strlen(at) + 1)
-		take_attribute(fd, at);
+		remove_attribute(fd, at);
 	return give_all(fd, wanted);
 }

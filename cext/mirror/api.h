@@ -101,6 +101,7 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on, whose copy must be equal. `stream_id` is new for each connection.
+// This and mirror_freeze wait for the changes under way, so the thread that confirms events must not call them.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
@@ -160,7 +161,7 @@ int mirror_give_owner(int fd, uint32_t uid, uint32_t gid);
 int mirror_give_mode(int fd, uint32_t mode);
 int mirror_give_mtime(int fd, int64_t seconds, uint32_t nanoseconds);
 int mirror_give_attribute(int fd, const char *name, const char *value, size_t size);
-int mirror_take_attribute(int fd, const char *name);
+int mirror_remove_attribute(int fd, const char *name);
 int mirror_make_directory(int parent, const char *name);
 
 struct receiver_config {

@@ -52,9 +52,9 @@ int mirror_give_attribute(int fd, const char *name, const char *value, size_t si
 	return or_errno(give_attribute(fd, name, value, size, 0));
 }
 
-int mirror_take_attribute(int fd, const char *name)
+int mirror_remove_attribute(int fd, const char *name)
 {
-	return or_errno(take_attribute(fd, name));
+	return or_errno(remove_attribute(fd, name));
 }
 
 int mirror_make_directory(int parent, const char *name)

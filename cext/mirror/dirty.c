@@ -237,7 +237,8 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 // size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the sizes.
 //
 // A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
-// file's contents into it. So the next round must compare the file under a name that stays.
+// file's contents into it. So while the peer is away, a file that loses one of several names is reported as a whole.
+// The next round then compares it under a remaining name.
 int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory)
 {
 	bool name_is_enough = is_directory || (is_paired(fs) && is_small_at(fs, dir, name));

@@ -123,7 +123,7 @@ ssize_t inode_listxattr(int fd, char *list, size_t size)
 
 int inode_delxattr(int fd, const char *name)
 {
-	return or_errno(take_attribute(fd, name));
+	return or_errno(remove_attribute(fd, name));
 }
 
 int inode_link(int fd, int dir, const char *name)

@@ -68,7 +68,7 @@ def _extended(fd: int) -> dict[str, str]:
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
     have, c = _extended(fd), library()[1]
     for name in have.keys() - wanted.keys():
-        checked(c.mirror_take_attribute(fd, bytes.fromhex(name)))
+        checked(c.mirror_remove_attribute(fd, bytes.fromhex(name)))
     try:
         _give_extended(fd, {name: value for name, value in wanted.items() if have.get(name) != value})
     except OSError as error:
@@ -77,7 +77,7 @@ def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
         # On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
         # ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
         for name in wanted:
-            c.mirror_take_attribute(fd, bytes.fromhex(name))
+            c.mirror_remove_attribute(fd, bytes.fromhex(name))
         _give_extended(fd, wanted)
 
 
