@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Buffers for bulk data, which begin on a page, and whole reads and writes. malloc() places a large block 16 bytes
-// behind a page, which is slow: the kernel copies from the page cache and from sockets with `rep movsb`, and on AMD's
-// Zen 3 this is 6 to 15 times slower to an address that lies 1 to 31 bytes behind the source's, modulo 4096 (measured:
-// 2 GB/s).
+// after the start of a page, which is slow: the kernel copies from the page cache and from sockets with `rep movsb`,
+// and on AMD's Zen 3 this is 6 to 15 times slower to an address that lies 1 to 31 bytes above the source's, modulo 4096
+// (measured: 2 GB/s).
 #ifndef FARM_BULK_H
 #define FARM_BULK_H
 

@@ -24,7 +24,7 @@ enum checksum_finding {
 	CHECKSUM_DATA = 4,	// other contents, or another symlink or device
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
 	CHECKSUM_LINKS = 6,	// the file has other hard links on the target than on the source
-	CHECKSUM_CHANGING = 7,	// it changed each time it was read, or a program had a lease on it
+	CHECKSUM_CHANGING = 7,	// it changed each time it was read, or a program had a file lease (F_SETLEASE)
 	CHECKSUM_UNREADABLE = 8 // the source cannot read it, or it is a mount point on either side
 };
 

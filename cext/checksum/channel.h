@@ -51,7 +51,8 @@ struct channel {
 	uint64_t send_key, send_number, last_sent_ns;
 	uint64_t give_up_ns; // when a failed run stops waiting for room; 0: it has not waited yet
 	int is_torn;	     // a frame is not sent in full, so the peer would take all that follows for damaged
-	int peer_has_failed; // it reads nothing more; shared like `last_heard_ns`
+	// The peer has sent FRAME_FAIL, and reads no more. The receiving thread sets this, sending threads read it.
+	int peer_has_failed;
 	uint64_t receive_key, receive_number;
 	uint64_t last_heard_ns; // the receiving thread writes it, and sending threads read it; it orders nothing
 	unsigned char *data;	// received, not yet taken

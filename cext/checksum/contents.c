@@ -132,7 +132,7 @@ static int resize(const struct file_job *job, uint64_t old_size)
 	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, kept / BLOCK_SIZE * BLOCK_SIZE) : 0;
 }
 
-// 0; 1 if the target's file was replaced or removed meanwhile, or has a lease on it; -1: the run has failed.
+// 0; 1 if the target's file was replaced or removed meanwhile, or has a file lease on it; -1: the run has failed.
 static int job_open(struct target *target, struct file_job *job)
 {
 	char path[PATH_BYTES];
@@ -166,9 +166,9 @@ static int job_open(struct target *target, struct file_job *job)
 	return 0;
 }
 
-// Takes the next part of the file. If the target has a hole there, it sends no digests, and the source answers with all
-// data that it has in that part.
-static void next_part(struct file_job *job, struct slot *slot)
+// Takes the next segment of the file. If the target has a hole there, it sends no digests, and the source answers with
+// all data that it has in that segment.
+static void next_segment(struct file_job *job, struct slot *slot)
 {
 	uint64_t left = job->meta.size - job->at;
 	off_t data = lseek(job->fd, (off_t)job->at, SEEK_DATA);
@@ -218,7 +218,7 @@ int job_ask(struct target *target, struct slot *slot)
 		job->changed |= opened;
 		return job_finish(target, job);
 	}
-	next_part(job, slot);
+	next_segment(job, slot);
 	slot->job = job;
 	slot->asked = 0;
 	job->requests++;
@@ -251,8 +251,8 @@ static void digest_blocks(const struct secret *secret, const unsigned char *data
 	}
 }
 
-static int hash_parts(struct target *target, struct slot *slot, const struct mapping *mapping, struct digest *digests,
-		      unsigned char *data)
+static int hash_ranges(struct target *target, struct slot *slot, const struct mapping *mapping, struct digest *digests,
+		       unsigned char *data)
 {
 	const struct secret *secret = &target->run.secret;
 	int fd = slot->job->disk_fd < 0 ? slot->job->fd : slot->job->disk_fd;
@@ -284,7 +284,7 @@ static int hash_blocks(struct target *target, struct slot *slot, struct digest *
 {
 	struct mapping *mapping =
 	    slot->job->disk_fd < 0 ? mapping_open(slot->job->fd, slot->offset, (size_t)slot->length) : NULL;
-	int result = hash_parts(target, slot, mapping, digests, scratch->data);
+	int result = hash_ranges(target, slot, mapping, digests, scratch->data);
 
 	mapping_close(mapping);
 	return result;
@@ -304,18 +304,18 @@ void hash_segment(void *context, void *item, struct scratch *scratch)
 		ask(target, slot, scratch->out, digests, (uint32_t)((slot->length + BLOCK_SIZE - 1) / BLOCK_SIZE));
 }
 
-static int bad_part(struct target *target)
+static int bad_range(struct target *target)
 {
 	return run_fail(&target->run, EPROTO, "the peer sent invalid data: contents that this node did not ask for");
 }
 
-static int part_fits(const struct target *target, const struct slot *slot, uint64_t offset, uint64_t length)
+static int range_fits(const struct target *target, const struct slot *slot, uint64_t offset, uint64_t length)
 {
 	return target->writes && length && length <= slot->length && offset >= slot->offset &&
 	       offset - slot->offset <= slot->length - length;
 }
 
-static int write_part(const struct file_job *job, uint64_t offset, const void *data, size_t length)
+static int write_range(const struct file_job *job, uint64_t offset, const void *data, size_t length)
 {
 	if (!apply_data(job->fd, offset, data, length))
 		return 0;
@@ -324,7 +324,7 @@ static int write_part(const struct file_job *job, uint64_t offset, const void *d
 	return apply_data(job->fd, offset, data, length);
 }
 
-static int zero_part(const struct file_job *job, uint64_t offset, uint64_t length, int hole)
+static int zero_range(const struct file_job *job, uint64_t offset, uint64_t length, int hole)
 {
 	if (!apply_zeros(job->fd, offset, length, hole))
 		return 0;
@@ -338,9 +338,9 @@ int contents_blocks(struct target *target, struct slot *slot, struct reader *bod
 	uint64_t offset = take_u64(body);
 	size_t length = (size_t)(body->end - body->at);
 
-	if (body->bad || !part_fits(target, slot, offset, length))
-		return bad_part(target);
-	if (before_change(target) || write_part(slot->job, offset, body->at, length))
+	if (body->bad || !range_fits(target, slot, offset, length))
+		return bad_range(target);
+	if (before_change(target) || write_range(slot->job, offset, body->at, length))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	// Starts the write to the disk now, so that less is left for the sync at the end.
 	if (!slot->job->is_new && slot->job->meta.size > SMALL_FILE)
@@ -353,9 +353,9 @@ int contents_zeros(struct target *target, struct slot *slot, struct reader *body
 	uint64_t offset = take_u64(body), length = take_u64(body);
 	uint8_t hole = take_u8(body);
 
-	if (body->bad || !part_fits(target, slot, offset, length))
-		return bad_part(target);
-	if (before_change(target) || zero_part(slot->job, offset, length, hole))
+	if (body->bad || !range_fits(target, slot, offset, length))
+		return bad_range(target);
+	if (before_change(target) || zero_range(slot->job, offset, length, hole))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	return 0;
 }
@@ -369,7 +369,7 @@ int contents_end(struct target *target, struct slot *slot, struct reader *body)
 	uint64_t differing = take_u64(body);
 
 	if (body->bad || status > SEGMENT_ERROR || differing > slot->length)
-		return bad_part(target);
+		return bad_range(target);
 	COUNT(run, bytes_compared, slot->length);
 	COUNT(run, bytes_differing, differing);
 	job->differing += differing;

@@ -164,7 +164,7 @@ void folder_done(struct target *target, struct folder *folder)
 	free(folder);
 }
 
-int folder_await(struct target *target, struct folder *folder, const struct link_name *inode)
+int folder_await(struct target *target, struct folder *folder, const struct linked_inode *inode)
 {
 	if (!inode->job) {
 		folder->may_differ |= inode->may_differ;
@@ -186,7 +186,7 @@ static void release(struct target *target, struct folder *folder, int may_differ
 
 void folders_release(struct target *target, struct file_job *job)
 {
-	struct link_name *inode = job->links ? links_find(job->links, job->source_inode) : NULL;
+	struct linked_inode *inode = job->links ? links_find(job->links, job->source_inode) : NULL;
 	int may_differ = job->changed || job->unreadable;
 	struct folder *folder;
 

@@ -98,9 +98,10 @@ static int is_shared(struct target *target, const struct listing *listing, const
 }
 
 // The target's file to which this name must be a hard link. NULL: this is the first name seen of the source's inode.
-static struct link_name *other_name(struct target *target, struct listing *listing, const struct entry_message *wanted)
+static struct linked_inode *other_name(struct target *target, struct listing *listing,
+				       const struct entry_message *wanted)
 {
-	struct link_name *first = links_find(links_of(target, listing), wanted->inode);
+	struct linked_inode *first = links_find(links_of(target, listing), wanted->inode);
 	char path[PATH_BYTES];
 
 	if (!first || path_join(path, listing->folder->path, wanted->name) || strcmp(first->path, path) == 0)
@@ -121,7 +122,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	if (!trusted) {
 		same_data = data_same(target, listing, wanted, mine);
 		if (same_data < 0 || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
-			if (errno == EAGAIN) { // a program has a lease on it, or an attribute has just changed
+			if (errno == EAGAIN) { // a program has a file lease on it, or an attribute has just changed
 				verdict->is = NAME_CHANGING;
 				return 0;
 			}
@@ -168,7 +169,7 @@ static int obstacle(const struct listing *listing, const struct entry_message *w
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict)
 {
 	struct entry *mine = &verdict->mine;
-	struct link_name *other;
+	struct linked_inode *other;
 	int there = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
 
 	COUNT(&target->run, files_seen, !there); // the others were counted when this side was scanned

@@ -9,7 +9,7 @@ static size_t slot_of(uint64_t inode, size_t slots)
 	return (size_t)((inode * 0x9e3779b97f4a7c15ull) >> 20) & (slots - 1);
 }
 
-struct link_name *links_find(const struct links *links, uint64_t source)
+struct linked_inode *links_find(const struct links *links, uint64_t source)
 {
 	if (!links->slots)
 		return NULL;
@@ -43,7 +43,7 @@ static void insert(size_t *table, size_t slots, uint64_t inode, size_t value)
 static int grow(struct links *links)
 {
 	size_t room = links->room ? links->room * 2 : 64, slots = room * 4;
-	struct link_name *names = realloc(links->names, room * sizeof(*names));
+	struct linked_inode *names = realloc(links->names, room * sizeof(*names));
 	size_t *by_source = calloc(slots, sizeof(*by_source));
 	size_t *by_target = calloc(slots, sizeof(*by_target));
 
@@ -71,7 +71,7 @@ static int grow(struct links *links)
 
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path)
 {
-	struct link_name *found = links_find(links, source);
+	struct linked_inode *found = links_find(links, source);
 	char *copy;
 
 	if (found && found->target == target && strcmp(found->path, path) == 0)
@@ -85,7 +85,7 @@ int links_set(struct links *links, uint64_t source, uint64_t target, const char 
 	found = links_find(links, source);
 	if (!found) {
 		found = &links->names[links->count++];
-		*found = (struct link_name){.source = source};
+		*found = (struct linked_inode){.source = source};
 		insert(links->by_source, links->slots, source, links->count);
 	}
 	if (target && found->target != target) {
@@ -98,7 +98,7 @@ int links_set(struct links *links, uint64_t source, uint64_t target, const char 
 	return 0;
 }
 
-int links_keep(struct link_name *name, const char *path)
+int links_keep(struct linked_inode *name, const char *path)
 {
 	size_t length = strlen(path) + 1;
 	struct link_path *kept = malloc(sizeof(*kept) + length);

@@ -11,7 +11,7 @@ struct link_path {
 	char path[];
 };
 
-struct link_name {
+struct linked_inode {
 	uint64_t source, target; // inode numbers; target 0: a reporting pass has found no copy
 	char *path;		 // the name that was seen first
 	struct link_path *alike; // in a reporting pass: names without a difference so far
@@ -21,19 +21,19 @@ struct link_name {
 };
 
 struct links {
-	struct link_name *names;
+	struct linked_inode *names;
 	size_t count, room;
 	size_t *by_source, *by_target; // hash tables of index + 1 in `names`; 0: a free slot
 	size_t slots, targets;	       // size of each table; entries in by_target
 };
 
-struct link_name *links_find(const struct links *links, uint64_t source);
+struct linked_inode *links_find(const struct links *links, uint64_t source);
 // The source inode whose copy this target inode is; 0: none so far.
 uint64_t links_owner(const struct links *links, uint64_t target);
 // Notes the target inode and a path for `source`. -1 without memory.
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path);
 // Notes another name of the inode that had no difference. -1 without memory.
-int links_keep(struct link_name *name, const char *path);
+int links_keep(struct linked_inode *name, const char *path);
 void links_free(struct links *links);
 
 #endif

@@ -17,7 +17,7 @@ struct cache_pages {
 	uint64_t cached, dirty, writeback, evicted, recently_evicted;
 };
 
-// Bytes: with smaller parts a mapping costs more than it saves.
+// Bytes: with smaller ranges a mapping costs more than it saves.
 #define MAPPING_MIN (1u << 20)
 
 // All threads' mappings. The signal handler must find one without a lock and without allocating memory.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Maps a part of a file, so that it can be hashed in the page cache: the kernel's copy for read() costs more than the
+// Maps a range of a file, so that it can be hashed in the page cache: the kernel's copy for read() costs more than the
 // hash. If a mapped page cannot be read (the file was cut short, the disk fails), the kernel sends SIGBUS, which would
-// end the process. Our handler puts zeros in the place of the whole part and sets `lost`. So hash the data first, then
+// end the process. Our handler puts zeros in the place of the whole range and sets `lost`. So hash the data first, then
 // call mapping_is_intact(). If that returns 0, throw the result away and use pread(), which also tells the error. Never
 // give a mapping to a system call or send from it: the file may change between hashing and sending.
 #ifndef CHECKSUM_MAPPING_H
@@ -21,7 +21,7 @@ struct mapping {
 // Installs the handler for SIGBUS, once. The handler passes faults outside of these mappings on to the previous
 // handler. If this handler is not installed, or other code has replaced it, mapping_open() maps nothing.
 void mapping_guard(void);
-// Maps [offset, offset + length) of a file for this thread; `offset` must begin a page. NULL if the part is short, or
+// Maps [offset, offset + length) of a file for this thread; `offset` must begin a page. NULL if the range is short, or
 // not all of it is in the page cache: to read from the disk pread() is faster. Always NULL before Linux 6.5, which
 // cannot tell what is cached.
 struct mapping *mapping_open(int fd, uint64_t offset, size_t length);

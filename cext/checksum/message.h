@@ -40,7 +40,7 @@ struct entry_message {
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
 	// Changes when the source's file changes. The target hands it back in each segment request. It also skips a
-	// file that it found equal in the round before, if the version is the same (equal_key()).
+	// file that it found equal at the directory's previous listing, if the version is the same (equal_key()).
 	uint64_t version;
 	char link_text[LINK_BYTES]; // of a symbolic link
 	const unsigned char *xattrs;

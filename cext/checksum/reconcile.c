@@ -67,7 +67,7 @@ static int create(struct target *target, struct listing *listing, const struct e
 // Makes this name a hard link to the target's copy of the same source inode.
 static int make_link(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
-	const struct link_name *other = links_find(links_of(target, listing), wanted->inode);
+	const struct linked_inode *other = links_find(links_of(target, listing), wanted->inode);
 
 	if (!before_change(target) &&
 	    !apply_link(target->run.options->root_fd, other->path, other->target, listing->fd, wanted->name))
@@ -125,7 +125,7 @@ static int act(struct target *target, struct listing *listing, const struct entr
 static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,
 			     int differs)
 {
-	struct link_name *inode = links_find(links_of(target, listing), wanted->inode);
+	struct linked_inode *inode = links_find(links_of(target, listing), wanted->inode);
 	char path[PATH_BYTES];
 
 	if (!inode)

@@ -19,7 +19,7 @@ int scan_open(int folder, const char *name)
 
 // Notes that the entry cannot be read. Returns 0 for a lasting error, and -1 and errno if the entry is only changing.
 // ENOENT: the entry has vanished. EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a
-// program has a lease on the file.
+// program has a file lease on the file.
 static int skip(struct examined *found, int code)
 {
 	errno = code == ELOOP ? EAGAIN : code;

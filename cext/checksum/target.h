@@ -126,7 +126,7 @@ int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
 // The directory holds a further name of `inode`. So it is equal only when the job for the first name has ended well.
-int folder_await(struct target *target, struct folder *folder, const struct link_name *inode);
+int folder_await(struct target *target, struct folder *folder, const struct linked_inode *inode);
 // The job has ended: calls folder_done() for each directory that holds a name of its file.
 void folders_release(struct target *target, struct file_job *job);
 

@@ -117,7 +117,7 @@ static int give_up_files(const struct confine_config *config)
 	return error;
 }
 
-// Opens the copy once more, for file handles: the filter allows handles only with these descriptors.
+// Opens the replicated directory once more, for file handles: the filter allows handles only with these descriptors.
 static int filter_calls(int root)
 {
 	static struct parts copy;

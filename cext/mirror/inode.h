@@ -29,7 +29,7 @@ int handle_open(const struct parts *parts, const struct mirror_handle *handle, i
 // From now on handle_open() ignores its own argument `parts`, and uses these. In the cage (confine.c) only their
 // descriptors may open a handle.
 void handles_open_through(const struct parts *parts);
-// The part in which the inode is. 0: the root of several directories, or anything in a single one.
+// The part in which the inode is. 0 if the mirror has only one directory. In a mirror of several, 0 is their root.
 static inline int handle_part(const struct mirror_handle *handle)
 {
 	return (int)(handle->type >> PART_SHIFT);
