@@ -61,7 +61,7 @@ def subvolume_below(directory: Path) -> Path | None:
     return None
 
 
-def is_in_place(fd: int) -> bool:
+def has_nocow(fd: int) -> bool:
     """Whether a file on Btrfs is overwritten in place; of a folder: whether new files in it are. Raises OSError."""
     return bool(_flags(fd) & _IN_PLACE)
 
@@ -69,11 +69,11 @@ def is_in_place(fd: int) -> bool:
 def overwrite_in_place(fd: int) -> None:
     """Let an empty file be overwritten without new room later, as on other file systems. Raises OSError."""
     if has(fd):
-        set_in_place(fd, True)
+        set_nocow(fd, True)
 
 
-def set_in_place(fd: int, wanted: bool) -> None:
-    """Set `is_in_place` of an empty file or a folder. Files that differ in it cannot share blocks. Raises OSError."""
+def set_nocow(fd: int, wanted: bool) -> None:
+    """Set `has_nocow` of an empty file or a folder. Files that differ in it cannot share blocks. Raises OSError."""
     fcntl.ioctl(fd, _SET_FLAGS, _FLAGS.pack(_flags(fd) & ~_IN_PLACE | _IN_PLACE * wanted))
 
 

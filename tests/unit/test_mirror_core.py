@@ -321,6 +321,18 @@ def test_only_a_person_who_orders_it_after_the_failure_resyncs_from_a_failed_dis
     assert (BecomeTarget in _said(node.handle(0, PeerSaid(1, PEER)))) == begins
 
 
+@pytest.mark.parametrize("full", [False, True])
+def test_a_repair_that_failed_compares_everything_but_leaves_a_full_peer_alone(full: bool) -> None:
+    node = _primary()
+    node.handle(0, Ordered(ResyncOrder(by_person=False)))
+    node.handle(0, PeerConnected(1))
+    sent = [
+        each.message for each in node.handle(0, PeerSaid(1, replace(PEER, full=full))) if isinstance(each, SendToPeer)
+    ]
+
+    assert [each.plan for each in sent if isinstance(each, BecomeTarget)] == [Plan.COMPARE] * (not full)
+
+
 def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync() -> None:
     node = _synced()
     assert _said(node.handle(0, DiskHangs("it hangs"))) == [Hello]

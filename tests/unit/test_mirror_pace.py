@@ -134,6 +134,7 @@ def test_nobody_notices_microseconds() -> None:
         controller = controller.sampled(150e3, None)
 
     assert controller.limit_bytes_s == 0
+    assert controller.limited(1 << 30).limit_bytes_s == 1 << 30, "a high limit of the administrator is a limit, too"
 
 
 def test_without_applications_there_is_nothing_to_spare() -> None:

@@ -201,7 +201,8 @@ class AgentCalls:
                     raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
                 return Promote(Accept[word])
             case "demote" | "swap" | "stop":
-                # With `lossless`, `force` only ends the use of open files. farmd gives its own orders so.
+                # `force` means two things: do not wait for programs, and do not wait for a hanging disk.
+                # With `lossless`, which farmd's own orders set, it means only the first.
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":

@@ -190,7 +190,7 @@ def _copy_contents(old: int, target: Path, *, shares: bool) -> None:
         if shares:
             new.truncate(0)  # FICLONE does not shorten its target.
             if btrfs.has(old):
-                btrfs.set_in_place(new.fileno(), btrfs.is_in_place(old))
+                btrfs.set_nocow(new.fileno(), btrfs.has_nocow(old))
             fcntl.ioctl(new, FICLONE, old)
             return
         size, at = os.fstat(old).st_size, 0

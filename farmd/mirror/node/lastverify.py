@@ -52,13 +52,14 @@ class LastVerify:
 
     def doubts_this_copy(self, history: History) -> bool:
         """Whether this copy differs from the one that programs have used last, and that one could be read."""
-        return self._speaks_for(self._config.other, history)
+        return self._favours_copy_of(self._config.other, history)
 
     def doubts_peers_copy(self, history: History) -> bool:
         """As `doubts_this_copy`, for the peer's copy."""
-        return self._speaks_for(self._config.node, history)
+        return self._favours_copy_of(self._config.node, history)
 
-    def _speaks_for(self, node: int, history: History) -> bool:
+    def _favours_copy_of(self, node: int, history: History) -> bool:
+        """The copies differ, `node` began the newest generation, and its disk could read everything."""
         return self._differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def trouble(self, *, in_sync: bool) -> str:

@@ -113,7 +113,7 @@ class Receiving:
                 self._send({"type": "found", "token": order["token"], "findings": found})
             return passed | {"progress": asdict(counters), "more": checksum_pass.more}
         except (FarmError, OSError) as error:
-            return passed | {"error": reason_and_file(error), "is_primarys": isinstance(error, OtherEndFailed)}
+            return passed | {"error": reason_and_file(error), "failed_on_source": isinstance(error, OtherEndFailed)}
         finally:
             done.set()
             teller.join()

@@ -396,7 +396,7 @@ class SecondarySide:
 
 def _own_error(answer: Message) -> str:
     """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
-    return "" if answer.get("is_primarys") else str(answer.get("error", ""))
+    return "" if answer.get("failed_on_source") else str(answer.get("error", ""))
 
 
 def _setting(shape: Message, name: str) -> str:

@@ -331,14 +331,14 @@ def _prepare_files(source: Path, place: Path) -> None:
         target = place / path
         if stat.S_ISDIR(about.st_mode):
             target.mkdir(mode=0o700, exist_ok=True)
-        elif stat.S_ISREG(about.st_mode) and (wanted := _is_in_place(source / path)) != _is_in_place(target.parent):
+        elif stat.S_ISREG(about.st_mode) and (wanted := _has_nocow(source / path)) != _has_nocow(target.parent):
             with scoped(os.open(target, os.O_WRONLY | os.O_CREAT, 0o600)) as new:
-                btrfs.set_in_place(new, wanted)
+                btrfs.set_nocow(new, wanted)
 
 
-def _is_in_place(path: Path) -> bool:
+def _has_nocow(path: Path) -> bool:
     with scoped(os.open(path, os.O_RDONLY)) as fd:
-        return btrfs.is_in_place(fd)
+        return btrfs.has_nocow(fd)
 
 
 def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:

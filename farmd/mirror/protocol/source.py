@@ -166,8 +166,10 @@ def on_space_freed(state: MirrorState) -> None:
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
     """An order to resync: disconnect the peer, and compare everything when it is back."""
-    state.disk_failed &= not by_person
-    state.compare_all_next = not state.disk_failed
+    if by_person:  # Only a person may overrule `why_no_resync`.
+        state.compare_all_next, state.disk_failed = True, False
+    else:
+        state.log_usable = False
     if state.session is not None:
         state.out.append(Disconnect(state.session, "a full comparison was ordered"))
     state.out.append(MarkEverything())  # A restart forgets `compare_all_next`, but not what the activity log says.

@@ -134,7 +134,8 @@ class Controller:
     @property
     def limit_bytes_s(self) -> int:
         """The most that may be sent; 0: no limit."""
-        return 0 if self.rate_bytes_s >= UNLIMITED_BYTES_S else math.ceil(self.rate_bytes_s)
+        is_unlimited = not self.pace.ceiling_bytes_s and self.rate_bytes_s >= UNLIMITED_BYTES_S
+        return 0 if is_unlimited else math.ceil(self.rate_bytes_s)
 
 
 @dataclass(frozen=True, slots=True)
