@@ -27,7 +27,7 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import HeardNodes, check_members, check_newcomers, check_roll, check_web
+from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, check_web
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
@@ -171,7 +171,7 @@ class ConfigurationKeeper:
             try:
                 agreed = await self._get_majority(asked, before, after.me.id, old, new, alone)
                 if not (alone or is_join):
-                    check_newcomers(before, after, agreed)
+                    await check_agreed(before, after, agreed, self.heard)
                 check_content(after, agreed, content)
                 others = [member for member in asked if member.id in agreed and member.id != after.me.id]
                 failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))

@@ -23,7 +23,7 @@ from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
-from farmd.daemon.inforce import check_node_table
+from farmd.daemon.inforce import check_key, check_node_table, check_roles
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
@@ -249,10 +249,12 @@ class ConfigurationApi(Part):
         return text
 
     def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str]:
-        """As `_wanted`, but refused if no node would serve, or another host has an address that would become a VIP."""
+        """As `_wanted`, but refused if the farm would stop serving, or another host has the address of a new VIP."""
         files, why = self._wanted(body, newest)
         after, before = (folder.check(one, self._keeper.farm_toml) for one in (files, newest.files))
         refuse_dark_weights(self._config, after, view)
+        check_roles(before, after)
+        check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
         new = tuple(vip for vip in after.vips if vip not in before.vips)
         found: dict[Address, set[bytes]] = {}
         if new and after.filters:

@@ -28,7 +28,7 @@ from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.health import ModuleHere
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
-from farmd.daemon.inforce import LocalConfigs, check_node_table, with_interfaces
+from farmd.daemon.inforce import KEY_BACK, LocalConfigs, check_node_table, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.misfits import lacking_flood
@@ -206,8 +206,7 @@ class LocalFarm:
             refuse_dark_weights(self._config, newest.config, view)
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
             cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
-            step = "Run `farmctl apply`, which changes the key on all servers at once"
-            raise Refused(str(newest.config.key_file), cause, step)
+            raise Refused(str(newest.config.key_file), cause, KEY_BACK)
         if there.get(self._config.me.id) and fingerprint(newest.config) != fingerprint(self._config):
             cause = "this node would leave the farm and join again, which resets its connections"
             step = (

@@ -9,7 +9,7 @@ at any time. The voters' roll lies beside them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,7 +20,7 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
-from farmd.cluster.engine.fingerprint import fingerprint
+from farmd.cluster.engine.fingerprint import fingerprint, needing_new_engine
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
@@ -36,6 +36,8 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import has_majority
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 from farmd.revisions.revision import RevisionRank
+
+KEY_BACK = "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`"
 
 
 @dataclass(slots=True)
@@ -148,7 +150,39 @@ def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> Non
             raise Refused("this change", cause, "Try again when `farmctl status` shows the voters of farm.toml")
 
 
-def check_newcomers(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
+def check_roles(before: FarmConfig, after: FarmConfig) -> None:
+    """Refused if several servers get another role: their engines would restart together, and might be a majority."""
+    roles = {member.name: member.role for member in before.members}
+    changed = [member.name for member in after.members if roles.get(member.name, member.role) is not member.role]
+    if len(changed) > 1:
+        cause = f"{listed(changed)} would leave the farm at the same moment, to come back in another role"
+        step = "Change one role at a time, each with its own `farmctl apply`. Begin with a witness that becomes a node"
+        raise Refused("this change", cause, step)
+
+
+def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFiles | None]) -> None:
+    """Refused if the farm.key of `new` speaks with none of `known`: servers take a key at different moments."""
+    ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
+    if len(config.members) > 1 and not any(map(ring.speaks_with, rings)):
+        cause = "the servers use another key now. They would lose each other during the change, and reset connections"
+        raise Refused(str(config.key_file), cause, KEY_BACK)
+
+
+async def check_agreed(
+    before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes | None
+) -> None:
+    """Refused if the change needs more servers than those that agreed, though these are a majority."""
+    _check_newcomers(before, after, agreed)
+    if heard is None or not needing_new_engine(before, after):
+        return
+    # An old engine without its farmd would keep the old configuration in force, and the new engines out of the farm.
+    mute = set(await heard()) - set(agreed)
+    if names := [member.name for member in after.members if member.id in mute]:
+        cause = f"it needs new engines, but on {listed(names)} the engine runs and farmd does not answer"
+        raise Refused("this change", cause, "Start farmd there, or switch that server off. Then apply the change again")
+
+
+def _check_newcomers(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
     """Refused if the servers that agreed are no majority of the new voters: they could not take the change back."""
     new = [member.name for member in after.members if member.id in after.voters - before.voters]
     if new and not has_majority(after.voters, agreed):

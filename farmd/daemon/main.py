@@ -44,7 +44,7 @@ from farmd.daemon.serverload import ServerLoad
 from farmd.daemon.supportdesk import SupportDesk
 from farmd.daemon.upgrade import PackageUpgrade
 from farmd.filter.control import Filter, purge
-from farmd.host import answering, detour, interfaces, reach, setup, sidedoors
+from farmd.host import answering, detour, hostchanges, interfaces, reach, setup, sidedoors
 from farmd.host.detour import WayOut
 from farmd.host.launch import PlainProcesses, SystemdUnits
 from farmd.model.interfaces import InterfaceFacts
@@ -157,6 +157,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             if config.me.role is Role.NODE:
                 config = with_interfaces(config)
                 filter_, facts = _set_up(config, configs) if config.filters else _set_up_unfiltered(config)
+            else:
+                _purge_or_log(config)  # This witness may have been a node.
         except FarmError:
             # Another server may have a revision that fixes this. Fetch it for the next farmd.
             asyncio.run(keeper.catch_up([member for member in config.members if member != config.me]))
@@ -359,14 +361,18 @@ def _clear_host(config: FarmConfig) -> None:
     """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
     with suppress(OSError):
         RevisionArchive(config.state_dir).note_left()
+    _purge_or_log(config)
+
+
+def _purge_or_log(config: FarmConfig) -> None:
     try:
         _purge(config)
     except FarmError as error:
-        log(config.me.name, "host.failed", str(error))  # Do not fail: a restarted farmd would join the farm.
+        log(config.me.name, "host.failed", str(error))  # Do not fail: after `leave`, a restart would join the farm.
 
 
 def _purge(config: FarmConfig) -> None:
-    if config.me.role is not Role.NODE:
+    if config.me.role is not Role.NODE and not (config.run_dir / hostchanges.FILE).exists():
         return
     facts: tuple[InterfaceFacts, ...] = ()
     with suppress(KernelError):  # If the interfaces are gone, nothing is left to undo on them.

@@ -3,15 +3,20 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
 
 from farmd.config.farmconfig import Profile
+from farmd.lab import netns
 from farmd.lab.farm import Farm
+from farmd.lab.plan import VIP
 from farmd.model.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
+from tests.lab.reloads import replaced, rewrite
 from tests.lab.traffic import PATIENCE_S, clients_there, traffic
+from tests.unit.fakefarmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -73,6 +78,24 @@ def test_two_nodes_and_a_witness_survive_the_witness(make_farm: MakeFarm) -> Non
         assert since.whole, since
         farm.lab.start("witness")
         farm.wait("the witness is back", lambda: state_of(farm, "witness") == "up", seconds=60)
+
+
+def test_a_node_that_becomes_a_witness_gives_up_its_vips_and_its_filter(make_farm: MakeFarm) -> None:
+    farm = make_farm(console=True)
+    namespace = farm.lab.plan.host("node3").namespace
+
+    def traces() -> list[bool]:
+        shown = netns.tool(["ip", "-n", namespace, "address"], subject=namespace)
+        return [f" {VIP}/" in shown, "xdp" in shown]
+
+    assert traces() == [True, True]
+    rewrite(farm, ["node3"], replaced('[[member]]\nname = "node3"\n', '[[member]]\nname = "node3"\nrole = "witness"\n'))
+    rewrite(farm, ["node3"], lambda text: re.sub(r"(?m)^interfaces = .*\n", "", text))
+    applied = farmctl("--socket", str(farm.lab.api("node3").path), "apply")
+    assert applied.returncode == 0, applied.stderr
+    farm.wait_serving(["node1", "node2"], seconds=PATIENCE_S)
+    farm.wait("the VIPs and the filter are gone", lambda: traces() == [False, False], seconds=PATIENCE_S)
+    farm.wait("the witness votes", lambda: state_of(farm, "node3") == "up", seconds=60)
 
 
 def test_an_available_farm_of_two_survives_its_peer(make_farm: MakeFarm) -> None:

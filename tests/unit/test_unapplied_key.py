@@ -88,3 +88,12 @@ def test_the_key_of_the_newest_revision_is_taken_also_beside_a_harmless_edit(tmp
 def test_a_server_that_has_left_takes_any_key(tmp_path: Path) -> None:
     folder.archive_of(came_up(tmp_path).config.path).note_left()
     assert start_with(tmp_path, NEW) == (NEW, "")
+
+
+def test_an_emptied_farm_toml_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An empty file names no `state_dir`, so this holds only for the default one."""
+    before = came_up(tmp_path)
+    monkeypatch.setattr(folder, "DEFAULT_STATE_DIR", before.config.state_dir)
+    before.config.path.write_text("")
+    assert "has restored" in start_with(tmp_path, before.ring)[1]
+    assert KeyedConfig.load(before.config.path).id == before.id
