@@ -25,7 +25,6 @@ from typing import Any
 
 from farmd.host.addresses import places
 from farmd.host.netlink import GONE, attempt, talk
-from farmd.host.watch import index_of
 from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
 
 _TO_TABLE, _GO_TO = 1, 2
@@ -113,7 +112,8 @@ def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> 
     for name in way.interfaces:
         mine = [address for address, names in there if name in names and not address.is_link_local]
         if mine:
-            source, index = next((address for address in way.own if address in mine), mine[0]), index_of(name)
+            source = next((address for address in way.own if address in mine), mine[0])
+            index = socket.if_nametoindex(name)
             for vip in vips:
                 route.route("replace", dst=vip, oif=index, prefsrc=str(source), table=_TABLE)
                 if way.mac is not None:

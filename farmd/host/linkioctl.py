@@ -7,11 +7,24 @@ import fcntl
 import socket
 import struct
 
-_GET_MAC, _GET_FLAGS = 0x8927, 0x8913
-"""SIOCGIFHWADDR, SIOCGIFFLAGS."""
-_MAC, _FLAGS = struct.Struct("16sH6s16x"), struct.Struct("16sh22x")
+_GET_MAC, _GET_FLAGS, _GET_INDEX = 0x8927, 0x8913, 0x8933
+"""SIOCGIFHWADDR, SIOCGIFFLAGS, SIOCGIFINDEX."""
+_MAC, _FLAGS, _INDEX = struct.Struct("16sH6s16x"), struct.Struct("16sh22x"), struct.Struct("16si20x")
 _UP, _RUNNING, NO_ARP = 0x1, 0x40, 0x80
 _NONE = bytes(6)
+
+
+def index_of(name: str, ask: socket.socket) -> int:
+    """The number of interface `name`; 0 if it is not there.
+
+    `socket.if_nametoindex` needs a descriptor of its own, and says "no such interface" if it gets none.
+    """
+    try:
+        answer = fcntl.ioctl(ask, _GET_INDEX, _INDEX.pack(_packed(name), 0))
+    except OSError:
+        return 0
+    index: int = _INDEX.unpack(answer)[1]
+    return index
 
 
 def mac_of(name: str, ask: socket.socket) -> bytes:

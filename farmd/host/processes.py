@@ -43,13 +43,13 @@ def forget() -> None:
 
 
 def find(pid: int) -> ServerProcess | None:
-    """The process `pid`; None if there is none, or only a zombie."""
+    """The process `pid`; None if there is none, or only a zombie. Raises OSError if it cannot look."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             stat = file.read()
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             command = file.read(4096).replace(b"\0", b" ").decode(errors="replace").strip()
-    except OSError:  # It has ended meanwhile.
+    except (FileNotFoundError, ProcessLookupError, PermissionError):  # It has ended meanwhile, or is hidden.
         return None
     name, _, rest = stat.partition(b"(")[2].rpartition(b")")
     if rest.split(None, 1)[0] in (b"Z", b"X"):

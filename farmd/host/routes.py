@@ -18,6 +18,7 @@ _DESTINATION, _SOURCE = 1, 2
 _BY_ROUTER = {5, 9, 18, 30}
 """RTA_GATEWAY, RTA_MULTIPATH, RTA_VIA, RTA_NH_ID."""
 _UNICAST, _LOCAL = 1, 2
+_CANNOT_ASK = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
@@ -34,7 +35,7 @@ class KernelWay(Enum):
 
 
 def way(destination: Address, source: Address | None = None) -> KernelWay:
-    """What `ip route get` says. `source` must be an address of this host."""
+    """What `ip route get` says. `source` must be an address of this host. Raises OSError if it cannot ask."""
     bits = destination.max_prefixlen
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0)
     for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
@@ -43,6 +44,8 @@ def way(destination: Address, source: Address | None = None) -> KernelWay:
     try:
         (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
     except OSError as error:
+        if error.errno in _CANNOT_ASK:
+            raise
         return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
     return _way_of(*answer)
 

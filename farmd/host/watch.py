@@ -17,7 +17,7 @@ from types import MappingProxyType
 from farmd.base.phrases import listed
 from farmd.host.addresses import places
 from farmd.host.dumps import REQUEST, attributes, dump
-from farmd.host.linkioctl import carrier_of, mac_of
+from farmd.host.linkioctl import carrier_of, index_of, mac_of
 from farmd.host.setup import is_quiet
 from farmd.model.rules import Address
 
@@ -66,7 +66,7 @@ def look(
     `own`: the addresses at which others know this server. `others`: those of the other members, with their names.
     """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-        links = tuple((name, index_of(name), mac_of(name, ask)) for name in interfaces)
+        links = tuple((name, index_of(name, ask), mac_of(name, ask)) for name in interfaces)
         dead = [name for name in interfaces if carrier_of(name, ask) != (True, True)]
     there = places()
     missing = frozenset(vips) - there.keys()
@@ -111,11 +111,3 @@ def forget(news: socket.socket) -> None:
             return
         except OSError:
             continue  # The socket's buffer was full, and some news are lost.
-
-
-def index_of(name: str) -> int:
-    """An interface's number; 0 if there is no such interface."""
-    try:
-        return socket.if_nametoindex(name)
-    except OSError:
-        return 0

@@ -4,13 +4,18 @@
 from __future__ import annotations
 
 import json
+import os
+import resource
 import select
 import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import ip_address
 
 import pytest
 
-from farmd.host import watch
+from farmd.base.errors import KernelError
+from farmd.host import processes, routes, watch
 
 
 def test_the_picture_is_that_of_ip() -> None:
@@ -44,3 +49,33 @@ def test_a_change_is_told_at_once() -> None:
             assert select.select([news], [], [], 5)[0] == [news]
     finally:
         news.close()
+
+
+@contextmanager
+def descriptors(free: int) -> Iterator[None]:
+    """Only so many more files can be opened."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with ExitStack() as undo:
+        undo.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(map(int, os.listdir("/proc/self/fd"))) + 16, limits[1]))
+        taken = []
+        with suppress(OSError):
+            while True:
+                taken.append(os.open(os.devnull, os.O_RDONLY))
+        for one in taken[:free]:
+            os.close(one)
+        for one in taken[free:]:
+            undo.callback(os.close, one)
+        yield
+
+
+@pytest.mark.parametrize("free", range(3))
+@pytest.mark.parametrize(
+    "look",
+    [lambda: watch.look(["lo"], []), lambda: routes.way(ip_address("127.0.0.1")), lambda: processes.find(os.getpid())],
+    ids=["interface", "route", "process"],
+)
+def test_a_look_without_descriptors_fails_or_finds_the_truth(look: Callable[[], object], free: int) -> None:
+    truth = look()
+    with descriptors(free), suppress(OSError, KernelError):
+        assert look() == truth
