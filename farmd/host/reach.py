@@ -140,6 +140,8 @@ class Reach:
         if bool(before) != bool(self._siege):
             for wire, _ in self._wires:
                 attach(wire, self._admitted())
+        if not self._wires:
+            self.begin_anew()  # Who does not listen learns nothing from a silence.
         if heard:
             self._silence.end(time.monotonic())
         for wire, mac in self._wires:

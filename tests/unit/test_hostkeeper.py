@@ -144,6 +144,7 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     keeper._config, keeper._engine, keeper._isolation = farms.config(), SilentEngine(farms.view()), ""
     keeper._moves, keeper._tell, keeper._bridges = Offenders(1.0), MagicMock(), ()
     keeper._reach = reach.Reach(keeper._config.virtual_mac, b"spare!", b"key")
+    keeper._reach._wires = wires = [(MagicMock(recv=MagicMock(side_effect=BlockingIOError)), b"node 1")]
     up = keeper._engine.said
     off = replace(up, peers=(up.peers[0], *(replace(peer, state=MemberState.FAILED) for peer in up.peers[1:])))
 
@@ -163,6 +164,13 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
         now_s += 1
         keeper._reach._silence.end(now_s)
         assert not is_deaf_after(1, up)
+
+    keeper._reach.close()
+    now_s += 30
+    assert not is_deaf_after(1, up), "its own sockets were closed"
+    keeper._reach._wires = wires
+    keeper._reach._silence.end(now_s + 1)
+    assert not is_deaf_after(2, up), "nor does that time count as a gap"
 
     keeper._bridges = (("eth0", "br1"),)
     assert not is_deaf_after(30, up), "the frames do come, but the bridge takes them"
