@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address
 from farmd.base.errors import KernelError, reason
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.host import neighbour
-from farmd.host.packetfilter import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_WORD, RETURN, Instruction, hear
+from farmd.host.packetfilter import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_WORD, RETURN, Instruction, accept_if, hear
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -21,8 +21,6 @@ _ATTEMPTS = 3
 _PATIENCE_S = 0.3
 """After each attempt: a host that defends its address answers within milliseconds."""
 _FRAME_BYTES = 2048
-_ADVERTISED_AT = 14 + 40 + 24
-_TARGET_MAC_OPTION = 2
 _ICMPV6, _ADVERTISEMENT = 58, 136
 _AT_ONCE = 64
 """At most this many frames are read from a socket in one turn, in case of a flood."""
@@ -33,21 +31,29 @@ Claim = tuple[Address, bytes]
 
 def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
     """Sockets that receive the frames on `interface` that may claim one of `vips`. Raises KernelError."""
-    from_vip: list[Instruction] = [(LOAD_WORD, 0, 0, 28)]
-    for vip in vips:
-        if isinstance(vip, IPv4Address):
-            from_vip += [(JUMP_IF_EQUAL, 0, 1, int(vip)), (RETURN, 0, 0, _FRAME_BYTES)]
-    advertisement = [(LOAD_BYTE, 0, 0, 20), (JUMP_IF_EQUAL, 0, 3, _ICMPV6)]
-    advertisement += [(LOAD_BYTE, 0, 0, 54), (JUMP_IF_EQUAL, 0, 1, _ADVERTISEMENT), (RETURN, 0, 0, _FRAME_BYTES)]
+    arp = _from_one_of(28, [vip for vip in vips if vip.version == 4])
+    discovery = [*accept_if([(LOAD_BYTE, 20, _ICMPV6), (LOAD_BYTE, 54, _ADVERTISEMENT)])]
+    for header in neighbour.EXTENSIONS:
+        discovery += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
+    discovery += [(LOAD_BYTE, 0, 0, 20), (JUMP_IF_EQUAL, 1, 0, _ICMPV6), (RETURN, 0, 0, 0)]
+    discovery += _from_one_of(34, [vip for vip in vips if vip.version == 6])
     ears: list[socket.socket] = []
     try:
-        for protocol, program in ((neighbour.ETH_P_ARP, from_vip), (neighbour.ETH_P_IPV6, advertisement)):
+        for protocol, program in ((neighbour.ETH_P_ARP, arp), (neighbour.ETH_P_IPV6, discovery)):
             ears.append(hear(interface, protocol, program))
     except KernelError:
         for ear in ears:
             ear.close()
         raise
     return ears
+
+
+def _from_one_of(at: int, addresses: Sequence[Address]) -> list[Instruction]:
+    """Instructions that accept a frame with the last four bytes of one of `addresses` at the offset `at`."""
+    program: list[Instruction] = [(LOAD_WORD, 0, 0, at)]
+    for address in addresses:
+        program += [(JUMP_IF_EQUAL, 0, 1, int.from_bytes(address.packed[-4:])), (RETURN, 0, 0, _FRAME_BYTES)]
+    return program
 
 
 def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]) -> tuple[set[Claim], set[Claim]]:
@@ -128,7 +134,5 @@ def read_claim(frame: bytes, vips: Sequence[Address]) -> Claim | None:
     for vip in vips:
         if isinstance(vip, IPv4Address) and neighbour.is_arp_from(frame, vip):
             return vip, frame[22:28]
-        if isinstance(vip, IPv6Address) and neighbour.is_advertisement(frame, vip):
-            option = frame[_ADVERTISED_AT : _ADVERTISED_AT + 8]
-            return vip, option[2:] if option[:1] == bytes([_TARGET_MAC_OPTION]) else frame[6:12]
-    return None
+    claim = neighbour.discovered(frame)
+    return claim if claim is not None and claim[0] in vips else None

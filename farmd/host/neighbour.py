@@ -22,10 +22,15 @@ _BROADCAST = b"\xff" * 6
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
 """Hardware type, protocol type, their lengths, operation, sender's MAC and IP, target's MAC and IP (RFC 826)."""
 _ARP_ETHERNET = (1, 0x0800, 6, 4)
+_ARP_IEEE_802 = (6, 0x0800, 6, 4)
+"""Linux takes this for the same."""
 _ARP_REQUEST, _ARP_REPLY = 1, 2
 _IPV6 = struct.Struct("!IHBB16s16s")
 _ICMPV6 = 58
-_SOLICITATION, _ADVERTISEMENT = 135, 136
+_ROUTER_SOLICITATION, _SOLICITATION, _ADVERTISEMENT = 133, 135, 136
+_OPTIONS_AT = {_ROUTER_SOLICITATION: 8, _SOLICITATION: 24, _ADVERTISEMENT: 24}
+EXTENSIONS = (0, 43, 60)
+"""The headers behind which Linux accepts Neighbour Discovery: hop-by-hop, routing, destination options."""
 _HOP_LIMIT = 255
 """Neighbour Discovery is only valid if no router can have forwarded it (RFC 4861)."""
 _SOURCE_MAC_OPTION, _TARGET_MAC_OPTION = b"\x01\x01", b"\x02\x01"
@@ -65,7 +70,7 @@ def is_arp_from(frame: bytes, sender: IPv4Address) -> bool:
     if len(frame) < 14 + _ARP.size or frame[12:14] != ETH_P_ARP.to_bytes(2):
         return False
     *kind, _operation, _mac, address, _target_mac, _target = _ARP.unpack_from(frame, 14)
-    return tuple(kind) == _ARP_ETHERNET and address == sender.packed
+    return tuple(kind) in (_ARP_ETHERNET, _ARP_IEEE_802) and address == sender.packed
 
 
 def is_arp_reply(frame: bytes, target: IPv4Address) -> bool:
@@ -100,16 +105,46 @@ def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None)
 
 def is_advertisement(frame: bytes, target: IPv6Address) -> bool:
     """Whether `frame` is a valid Neighbour Advertisement in which `target` says where it is."""
+    _sender, message = _read_discovery(frame)
+    return message[:1] == bytes([_ADVERTISEMENT]) and message[8:24] == target.packed
+
+
+def discovered(frame: bytes) -> tuple[IPv6Address, bytes] | None:
+    """The address and its MAC that a neighbour learns from `frame`. A solicitation tells those of its sender."""
+    sender, message = _read_discovery(frame)
+    if not message:
+        return None
+    options = message[_OPTIONS_AT[message[0]] :]
+    if message[0] == _ADVERTISEMENT:
+        return IPv6Address(message[8:24]), _mac_in(options, _TARGET_MAC_OPTION) or frame[6:12]
+    mac = _mac_in(options, _SOURCE_MAC_OPTION)
+    return (IPv6Address(sender), mac) if mac else None
+
+
+def _mac_in(options: bytes, kind: bytes) -> bytes:
+    while len(options) >= 8 and options[1]:
+        if options.startswith(kind):
+            return options[2:8]
+        options = options[8 * options[1] :]
+    return b""
+
+
+def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
+    """The sender and the message of a valid solicitation or Neighbour Advertisement; both empty for other frames."""
     start = 14 + _IPV6.size
-    if len(frame) < start + 24 or frame[12:14] != ETH_P_IPV6.to_bytes(2):
-        return False
+    if len(frame) < start or frame[12:14] != ETH_P_IPV6.to_bytes(2):
+        return b"", b""
     _version, length, following, hops, sender, receiver = _IPV6.unpack_from(frame, 14)
     message = frame[start : start + length]
-    if following != _ICMPV6 or hops != _HOP_LIMIT or len(message) < 24 or len(message) != length:
-        return False
-    if packet_checksum(sender, receiver, _ICMPV6, message) != 0:
-        return False
-    return message[0] == _ADVERTISEMENT and message[1] == 0 and message[8:24] == target.packed
+    if hops != _HOP_LIMIT or len(message) != length:
+        return b"", b""
+    while following in EXTENSIONS and len(message) >= 8:
+        following, message = message[0], message[8 * (message[1] + 1) :]
+    if following != _ICMPV6 or len(message) < 8 or message[0] not in _OPTIONS_AT or message[1] != 0:
+        return b"", b""
+    if len(message) < _OPTIONS_AT[message[0]] or packet_checksum(sender, receiver, _ICMPV6, message) != 0:
+        return b"", b""
+    return sender, message
 
 
 def _discovery(mac: bytes, source: bytes, group: IPv6Address, message: bytes) -> bytes:
