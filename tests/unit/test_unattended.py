@@ -205,3 +205,45 @@ def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
         await asyncio.gather(task, return_exceptions=True)
 
     asyncio.run(scene())
+
+
+@pytest.mark.parametrize("case", ["vanishes", "never came", "is retired", "loses its route", "cannot be looked for"])
+def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    for name, seconds in (("DEPUTY_S", 1000.0), ("_LOOK_S", 0.02)):
+        monkeypatch.setattr(unattended, name, seconds)
+    vip = ip_address("192.0.2.1") if case == "is retired" else farms.VIP4
+    there = set() if case == "never came" else {vip}
+
+    def way(to: object) -> KernelWay:
+        if not there and case == "cannot be looked for":
+            raise OSError(24, "Too many open files")
+        return KernelWay.LOCAL if to in there else KernelWay.NEIGHBOUR
+
+    monkeypatch.setattr(unattended, "way", way)
+    monkeypatch.setattr(unattended, "places", lambda: dict.fromkeys({vip} if case == "loses its route" else there))
+
+    async def scene() -> None:
+        config, filter_ = alone(tmp_path), Filter()
+        engine = engine_of(config, filter_, Transport(config))
+        task = asyncio.create_task(engine.run())
+
+        def is_unfit() -> bool:
+            return engine._node.status(boot_ns()).peers[0].state is MemberState.UNFIT
+
+        assert await until(filter_.accepts_everything)
+        engine._do("service", {"vips": [str(vip)], "interfaces": [], "mac": ""})
+        there.clear()
+        if case == "vanishes":
+            assert await until(is_unfit)
+            there.add(vip)
+            assert await until(lambda: not is_unfit())
+        else:
+            await asyncio.sleep(1)
+            assert not is_unfit()
+        assert not task.done()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(scene())

@@ -181,7 +181,7 @@ class Engine:
 
     def _wake(self) -> None:
         now = self._notice_stall()
-        reach = self._service.usable(now), self._service.deaf
+        reach = self._service.usable(now) and not self._unattended.lacks_vip, self._service.deaf
         if reach != self._reach:
             self._reach = reach
             self._execute(self._node.service(now, *reach))

@@ -10,19 +10,23 @@ before.
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
+A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 
 from farmd.base.clock import boot_ns
+from farmd.base.errors import KernelError
 from farmd.base.line import LineServer
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.protocol.commands import Event, EventType, NodeStatus
 from farmd.cluster.protocol.core import Node
+from farmd.host.addresses import places
 from farmd.host.routes import KernelWay, way
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
@@ -39,6 +43,8 @@ GRACE_S = 30.0
 FAREWELL_S = 60.0
 """As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
 _LOOK_S = 1.0
+_MEND_LOOKS = 5
+"""A daemon that is well puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
 
 
@@ -64,8 +70,12 @@ class Unattended:
         self._hinder = hinder
         self._leave = leave
         self._tell = tell
-        self.vips: Collection[Address] = ()
-        """The VIPs that the last daemon has put on this host. A VIP that is newer is no reason to move clients."""
+        self._vips: Collection[Address] = ()
+        self._seen: set[Address] = set()
+        """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
+        self._missed = 0
+        """At how many looks in a row one of them was gone although a daemon was there."""
+        self._is_alone = False
         self._given_away = False
         """Whether all groups are given away; never while a daemon is there."""
         self._deputy = Deputy(watch_nat)
@@ -73,26 +83,55 @@ class Unattended:
         self._look: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
 
+    @property
+    def lacks_vip(self) -> bool:
+        """Whether a daemon is there, and yet does not put back a VIP that has vanished."""
+        return self._missed >= _MEND_LOOKS
+
+    @property
+    def vips(self) -> Collection[Address]:
+        """The VIPs that the last daemon has put on this host. A VIP that is newer is no reason to move clients."""
+        return self._vips
+
+    @vips.setter
+    def vips(self, vips: Collection[Address]) -> None:
+        self._vips = vips
+        self._look_again()  # At once, or a VIP might vanish before the engine has ever seen it.
+
     def watch(self) -> None:
         """From now on a daemon has `GRACE_S` to ask something; one that is connected, `HANG_S`."""
-        for timer in (self._silence, self._look):
-            if timer is not None:
-                timer.cancel()
+        if self._silence is not None:
+            self._silence.cancel()
         self._deputy.end()
+        self._is_alone = False
         self._silence = asyncio.get_running_loop().call_later(DEPUTY_S, self._deputize)
+        if self._look is None:
+            self._look_again()
 
     def _deputize(self) -> None:
         self._deputy.begin()
+        self._is_alone = True
         self._silence = asyncio.get_running_loop().call_later(HANG_S - DEPUTY_S, self._doubt)
-        self._miss_vips()
+        self._look_again()
+
+    def _look_again(self) -> None:
+        if self._look is not None:
+            self._look.cancel()
+        self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._look_again)
+        with suppress(OSError, KernelError):  # A look that fails finds nothing.
+            self._miss_vips()
 
     def _miss_vips(self) -> None:
         config = self._configs.get(self._node.view.config_id)
         served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
-        if gone := [vip for vip in self.vips if vip in served and way(vip) is not KernelWay.LOCAL]:
+        here = {vip for vip in self._vips if way(vip) is KernelWay.LOCAL}
+        gone = [vip for vip in self._vips if vip in served and vip not in here]
+        self._seen = here | self._seen.intersection(self._vips)
+        lost = self._seen.intersection(gone)
+        if self._is_alone and gone:
             self._begin(f", and VIP {gone[0]} has vanished from this host")
-        else:
-            self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._miss_vips)
+        # As for the daemon, a VIP that has only lost its route does not make the node unfit.
+        self._missed = self._missed + 1 if not self._is_alone and lost and lost - places().keys() else 0
 
     def _doubt(self) -> None:
         if self._server.is_called:
