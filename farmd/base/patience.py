@@ -12,11 +12,15 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 _PATIENCE_S = 0.25
 
 
+def _one_thread() -> ThreadPoolExecutor:
+    return ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
+
+
 class PatientWriter:
     """Does one thing after the other in a thread of its own."""
 
     def __init__(self) -> None:
-        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
+        self._thread = _one_thread()
         self._last: Future[None] | None = None
 
     @property
@@ -28,9 +32,15 @@ class PatientWriter:
         """Start `action`, and wait up to `_PATIENCE_S` for it. If it ends in that time, raise what it raised.
 
         While an earlier action is not done, `action` is queued behind it, and the call does not wait.
+        If the kernel gives no thread, the caller does `action` itself, however long that takes.
         """
         within_s = 0.0 if self.is_behind else _PATIENCE_S
-        self._last = self._thread.submit(action)
+        try:
+            self._last = self._thread.submit(action)
+        except RuntimeError:
+            self._thread = _one_thread()  # The old one has queued `action`, and would do it again.
+            action()
+            return
         if self.finish(within_s):
             self._last.result()
 

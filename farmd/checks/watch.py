@@ -33,9 +33,11 @@ _TRIES = 5
 _CERTAIN_S = 0.5
 """What gave no good answer in so much time in which farmd did not stand still is not well. Else an application that
 hangs would keep its clients for all these looks on a busy server, where farmd always stands still for a part."""
-_LACKS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
+_LACKS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
+_NO_THREAD = "can't start new thread"
+"""Python has no error class and no number for this."""
 _LACK_S = 1.0
-"""Between two looks while farmd itself lacks descriptors or memory."""
+"""Between two looks while farmd itself lacks descriptors, memory or processes."""
 _LOOKS = 40
 _PATIENCE_S = 10.0
 """How long something may take to come back until that counts as a failure."""
@@ -171,7 +173,7 @@ class CheckWatch:
                     said = isinstance(error, CheckFailed)
                     text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
                     return False, text, isinstance(error, ComingBack)
-                self.text = "farmd cannot run the check: farmd lacks file descriptors or memory"
+                self.text = "farmd cannot run the check: farmd lacks file descriptors, memory or processes"
                 await asyncio.sleep(_LACK_S)
 
     async def _pause(self, interval_s: float | None) -> None:
@@ -199,7 +201,9 @@ class LookPace:
 
 
 def _lacks(error: BaseException | None) -> bool:
-    """Whether farmd itself had no descriptor or no memory to look with. That says nothing about the application."""
-    while error is not None and not (isinstance(error, OSError) and error.errno in _LACKS):
-        error = error.__context__
-    return error is not None
+    """Whether farmd had no descriptor, memory or process to look with. That says nothing about the application."""
+    if isinstance(error, OSError) and error.errno in _LACKS:
+        return True
+    if isinstance(error, RuntimeError) and str(error) == _NO_THREAD:
+        return True
+    return error is not None and _lacks(error.__context__)

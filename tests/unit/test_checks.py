@@ -378,7 +378,18 @@ def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch
         group.remove()
 
 
-def test_what_farmd_itself_lacks_is_no_fault_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "lack",
+    [
+        OSError(errno.EMFILE, "Too many open files"),
+        OSError(errno.EAGAIN, "fork"),
+        RuntimeError("can't start new thread"),
+    ],
+    ids=["descriptors", "processes", "threads"],
+)
+def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
+    lack: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watching, "_LACK_S", 0.001)
 
     async def run() -> None:
@@ -387,7 +398,7 @@ def test_what_farmd_itself_lacks_is_no_fault_of_the_application(monkeypatch: pyt
         await until(lambda: watch.state is ResourceState.UP)
 
         refused = CheckFailed("it cannot be reached")
-        refused.__context__ = OSError(errno.EMFILE, "Too many open files")
+        refused.__context__ = lack
         check.says = refused
         check.event.set()
         await until(lambda: "farmd cannot run the check" in watch.text)

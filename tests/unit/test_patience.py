@@ -34,3 +34,18 @@ def test_what_a_disk_refuses_is_said() -> None:
 
     with pytest.raises(TimeoutError, match="own"):
         PatientWriter().do(refused)
+
+
+def test_without_a_thread_it_is_written_all_the_same_and_only_once() -> None:
+    def start(_: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    writer, written = PatientWriter(), list[str]()
+    with pytest.MonkeyPatch.context() as lacking:
+        lacking.setattr(threading.Thread, "start", start)
+        writer.do(lambda: written.append("without"))
+    assert written == ["without"]
+
+    writer.do(lambda: written.append(threading.current_thread().name))
+    assert writer.finish(60)
+    assert written == ["without", "disk_0"]
