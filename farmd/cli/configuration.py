@@ -190,7 +190,8 @@ def wait_in_force(session: Session, made: int) -> None:
 
     def is_settled() -> bool:
         now = session.client().configuration().data
-        return bool(now["is_in_force"] or now["revision"]["number"] != made)
+        number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
+        return bool(number > made or (number == made and now["is_in_force"]))
 
     with _progress(f"revision {made} to come into force"):
         is_late = not wait_until(is_settled, _IN_FORCE_S)

@@ -39,7 +39,7 @@ from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import ChangeLock, check_majority, check_taken, has_majority, overtaken
 from farmd.revisions.files import ClusterFiles
-from farmd.revisions.revision import Revision, RevisionRank, later
+from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
 
 LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
 """What servers ask each other."""
@@ -120,7 +120,7 @@ class ConfigurationKeeper:
     def newest(self) -> Revision:
         """The newest revision on this server; number 0 if nothing was ever applied."""
         known = self.archive.newest()
-        return _revision_zero(self.here()[1]) if known is None else known.revision
+        return revision_zero(self.here()[1]) if known is None else known.revision
 
     def basis(self) -> Revision:
         """What a change begins with: the newest revision, with the files that reloads have put in force since."""
@@ -177,13 +177,18 @@ class ConfigurationKeeper:
                 failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
                 took = {member.id for member, why in zip(others, failed, strict=True) if not why}
                 if took or alone or has_majority(before.voters, {after.me.id}):  # What another server has will spread.
-                    await asyncio.to_thread(self._take, new, content.on(after.me))
-                    took.add(after.me.id)
+                    try:
+                        await asyncio.to_thread(self._take, new, content.on(after.me))
+                        took.add(after.me.id)
+                    except FarmError as error:
+                        if not took:
+                            raise
+                        failed.append(f"on {after.me.name} {error.cause}")
             except FarmError:
                 await self._release_locks(asked, new)
                 raise
             await self._release_locks([member for member in asked if member.id not in took], new)
-        if took:
+        if after.me.id in took:
             self._reload()
         failures = [why for why in failed if why]
         check_taken(before.voters, took, new, alone, failures)
@@ -389,7 +394,7 @@ class ConfigurationKeeper:
     def _begin(self) -> None:
         """Archive the present files as revision 0, so that edits can be found before any change was applied."""
         if self.newest().number == 0:
-            zero = _revision_zero(self.here()[1])
+            zero = revision_zero(self.here()[1])
             with writing("the archive of the configuration", "See `df`, then apply the change again"):
                 self.archive.set_installed(zero)  # First, or the next start might install it over an edit.
                 self.archive.add(zero)
@@ -413,7 +418,3 @@ class ConfigurationKeeper:
         self._lock.release(new.rank)
         text = f"revision {new.number} of the configuration, by {new.made_by}: {new.why}"
         self._tell("configuration.changed", text, {"revision": new.number, "by": new.made_by})
-
-
-def _revision_zero(files: ClusterFiles) -> Revision:
-    return Revision(0, "", "", "before the first change", files)

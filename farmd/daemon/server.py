@@ -7,6 +7,7 @@ import asyncio
 import os
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -42,6 +43,8 @@ _LEAVE_S = 10.0
 """An engine that has begun to leave the farm ends within this time."""
 _PART_PAUSE_S = 1.0
 """Before a part that failed runs again."""
+_WRITABLE_S = 1.0
+"""Between two looks at a read-only folder that holds up a revision."""
 _TOLD_AGAIN_S = 600.0
 """Between two events about the same failure of a part."""
 
@@ -78,6 +81,7 @@ class Daemon:
         """The files that the last reload has accepted."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
+        self._held_up: asyncio.Task[None] | None = None
 
     def add(self, part: Part) -> None:
         """Run `part` too, show it in `status`, serve its paths of the API."""
@@ -104,6 +108,35 @@ class Daemon:
             raise fault
         self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
 
+    def reload_revision(self) -> None:
+        """`reload` for a revision that is installed. Nobody orders that twice, so farmd tries again if it must wait."""
+        if self._held_up is not None:
+            self._held_up.cancel()
+        if self._is_read_only():
+            self._held_up = asyncio.create_task(self._reload_when_writable(self._files()), name="held-up reload")
+            refusal = self._read_only("Make it writable: farmd then goes on with the new revision by itself")
+            self.tell("config.rejected", str(refusal))
+            raise refusal
+        self.reload()
+
+    async def _reload_when_writable(self, files: ClusterFiles | None) -> None:
+        while self._is_read_only():  # noqa: ASYNC110
+            await asyncio.sleep(_WRITABLE_S)
+        with suppress(FarmError):
+            if self._files() == files:  # Otherwise somebody has edited them since, and has not applied that.
+                self.reload()
+
+    def _files(self) -> ClusterFiles | None:
+        return snapshot(farmfile.load(self._config_path))
+
+    def _is_read_only(self) -> bool:
+        folder = self.server.api_socket.parent
+        return folder.exists() and not os.access(folder, os.W_OK)
+
+    def _read_only(self, step: str) -> Refused:
+        cause = "it is read-only, so farmd could not make its sockets when it starts again"
+        return Refused(str(self.server.api_socket.parent), cause, step)
+
     async def view(self) -> View | None:
         """`LocalFarm.view`; None on a server that is in no farm."""
         return None if self.farm is None else await self.farm.view()
@@ -127,9 +160,8 @@ class Daemon:
                         str(self._config_path), cause, "To take it out run `farmctl leave`, then move the file away"
                     )
                 self.farm.check(newest, there or {}, view)
-            if (folder := self.server.api_socket.parent).exists() and not os.access(folder, os.W_OK):
-                cause = "it is read-only, so farmd could not make its sockets when it starts again"
-                raise Refused(str(folder), cause, "Make it writable, then reload again")
+            if self._is_read_only():
+                raise self._read_only("Make it writable, then reload again")
         except FarmError as error:
             self.tell("config.rejected", str(error))
             raise

@@ -113,3 +113,8 @@ _ABOUT: dict[str, type] = {
     "confirm_s": int,
     "is_undo": bool,
 }
+
+
+def revision_zero(files: ClusterFiles) -> Revision:
+    """`files` as they were before anybody applied a change."""
+    return Revision(0, "", "", "before the first change", files)

@@ -15,13 +15,13 @@ from itertools import chain, pairwise, repeat
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from farmd import __version__
-from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused
-from farmd.cli.configuration import _undoing
+from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused, TimedOut
+from farmd.cli.configuration import _undoing, wait_in_force
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.protocol.binary import roll_text
 from farmd.config import farmfile
@@ -754,6 +754,35 @@ def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_
     assert cluster.keepers["node0"].newest().number == 0
 
     assert asyncio.run(cluster.change("node0", files, "ops", "a test"))[1] == []
+
+
+def test_a_change_that_only_the_ordering_server_cannot_write_is_called_made(cluster: Cluster) -> None:
+    files = cluster.with_vip("node0", "192.0.2.102")
+    with pytest.MonkeyPatch.context() as full:
+        fill_disk(full, cluster.keepers["node0"])
+        full.setattr(cluster.keepers["node0"], "_reload", lambda: pytest.fail("it has nothing new to read"))
+        made = asyncio.run(cluster.keepers["node0"].change(lambda _: (files, "a test"), "ops"))
+    assert (made.later, made.failures) == (["node0"], ["on node0 it cannot be written: No space left on device"])
+
+    asyncio.run(cluster.catch_up())
+    assert all(cluster.files(node) == files for node in cluster.keepers)
+
+
+def test_apply_does_not_call_a_revision_in_force_that_this_server_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.cli.configuration._IN_FORCE_S", 0.01)
+    session = Mock()
+    session.client().configuration().data = {"is_in_force": True, "revision": {"number": 4}, "why_behind": "it is full"}
+    session.client().status().data = {"members": [{"name": "node0", "self": True, "state": "serving"}]}
+    with pytest.raises(TimedOut, match=r"revision 5 is not in force .*: on node0 it is full"):
+        wait_in_force(session, 5)
+
+
+def test_a_change_that_no_server_can_write_is_not_called_made(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(tmp_path, 1)
+    asyncio.run(cluster.catch_up())
+    fill_disk(monkeypatch, cluster.keepers["node0"])
+    with pytest.raises(FarmError, match="apply it again"):
+        asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", alone=True))
 
 
 def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(

@@ -234,6 +234,31 @@ def test_a_reload_is_refused_if_the_next_farmd_could_not_make_its_sockets(tmp_pa
             subprocess.run(["umount", "--lazy", folder], check=True)
 
 
+@pytest.mark.parametrize("is_edited", [False, True], ids=["as applied", "edited since"])
+def test_a_revision_that_a_read_only_folder_held_up_comes_into_force_by_itself(tmp_path: Path, is_edited: bool) -> None:
+    config, folder = write_farm(tmp_path, interface="eth0"), tmp_path / "run"
+    folder.mkdir()
+    config.write_text(config.read_text().replace("/api.sock", "/run/api.sock"))
+    with Namespace() as namespace, farmd_in(namespace, config):
+        client = Client(folder / "api.sock")
+        until("it serves", lambda: serves(client))
+        before = client.status().data["config_hash"]
+        subprocess.run(["mount", "--bind", "--read-only", folder, folder], check=True)
+        try:
+            config.write_text(config.read_text().replace("port = 80\n", "port = 81\n"))
+            with pytest.raises(FarmError, match="it is read-only"):
+                client.change_configuration()
+            if is_edited:
+                config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
+        finally:
+            subprocess.run(["umount", "--lazy", folder], check=True)
+        if is_edited:
+            time.sleep(2.5)
+            assert "config.accepted" not in [event["type"] for event in client.events().data["events"]]
+        else:
+            until("it is in force", lambda: serves(client) and client.status().data["config_hash"] != before)
+
+
 def test_farmd_goes_on_when_no_process_can_be_started(tmp_path: Path) -> None:
     with farmd(tmp_path, ("-c", FORKS_FAIL)) as client:
         until("it serves", lambda: serves(client))

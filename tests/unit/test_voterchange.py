@@ -84,7 +84,7 @@ def apply(monkeypatch: pytest.MonkeyPatch, *statuses: FarmStatus) -> None:
         change_configuration=lambda **_: SimpleNamespace(
             warnings=(), data={"revision": 2, "text": "revision 2 is on all servers", "difference": "- voters"}
         ),
-        configuration=lambda: SimpleNamespace(data={"is_in_force": True}),
+        configuration=lambda: SimpleNamespace(data={"is_in_force": True, "revision": {"number": 2}}),
         status=lambda: SimpleNamespace(data=waiting.pop(0) if waiting[1:] else waiting[0]),
     )
     monkeypatch.setattr(Session, "client", lambda _: client)
