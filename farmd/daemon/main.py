@@ -136,8 +136,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(nodes)
     daemon.add(People(config.state_dir, daemon.guard, nodes, daemon.tell))
     daemon.add(OpenIdDesk(arguments.config.parent, daemon.guard, daemon.tell))
-    examine = partial(_examine, now=config)
-    reload = daemon.reload_revision
+    reload, examine = daemon.reload_revision, partial(_examine, now=config)
     keeper = ConfigurationKeeper(arguments.config, config.state_dir, daemon.tell, reload, nodes.post, examine)
     daemon.add(ClusterAdmission(keeper, config, daemon.tell))
     daemon.add(ServerCertificate(config, daemon.tell))

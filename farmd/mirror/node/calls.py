@@ -87,6 +87,7 @@ class AgentCalls:
         here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
+            # `force` does not wait for programs. `lossless`: it still waits for a hanging disk.
             await self._carry_out("swap", {"force": force, "lossless": True})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:

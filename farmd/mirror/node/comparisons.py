@@ -126,8 +126,8 @@ class Comparisons:
         differences = 0 if order.repair else result["differences"]
         self._resync.last_verify.note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
         if differences or not_compared:
-            # Otherwise: 1. a comparison of everything trusts the memo, and skips a damaged file as unchanged; 2. at its
-            # end it clears `last_verify`, so the status no longer shows the difference.
+            # The memo may list a damaged file as equal. If it stayed: 1. A comparison of everything skips that file.
+            # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
             self._resync.delete_memos()
         self._post(on.VerifyEnded(order.session, differences, not_compared))
         return result

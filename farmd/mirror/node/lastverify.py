@@ -63,7 +63,10 @@ class LastVerify:
         return self._differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def trouble(self, *, in_sync: bool) -> str:
-        """The finding in words; "" if there is none. It has advice only `in_sync`: else verify and swap are refused."""
+        """The finding in words; "" if there is none.
+
+        Advice is added only if `in_sync`, because it names verify and swap, which are refused otherwise.
+        """
         if not (self._differences or self._not_compared):
             return ""
         found = f"the last verify found {self._differences} differences"

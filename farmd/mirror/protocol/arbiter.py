@@ -41,8 +41,9 @@ class ClaimReason(StrEnum):
 class Claim:
     """A request to change the register from `expected` to `new`.
 
-    The node makes the claim durable before it sends it, and repeats it unchanged until the arbiter answers. So if the
-    register changes and the node crashes before it hears of that, it still knows that `new` is its own generation.
+    The node makes the claim durable before it sends it. So if the register changes and the node crashes before it hears
+    of that, it still knows that `new` is its own generation. A primary, or a node that is being promoted, repeats an
+    open claim unchanged. Any other node only reads the register.
     """
 
     expected: Generation

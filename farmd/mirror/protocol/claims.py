@@ -186,7 +186,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
         stays = f". This node stays primary: {state.peer_name} is not in sync" * (state.phase is MirrorPhase.PRIMARY)
         state.publish(MirrorEventType.DISK_FAILED, text + stays, cause=cause)
     # An order to resync from before the failure must not overwrite the peer's good copy.
-    state.disk_failed, state.compare_all_next = True, False
+    state.disk_failed, state.is_resync_forced = True, False
 
 
 def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:

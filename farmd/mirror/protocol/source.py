@@ -18,7 +18,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 
 def why_no_resync(state: MirrorState) -> str:
-    """Why no resync may overwrite the peer's copy unless the administrator orders it; "" if a resync may begin."""
+    """Why no resync may overwrite the peer's copy unless it is forced (`is_resync_forced`); "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         mixed = (
@@ -44,12 +44,12 @@ def why_no_resync(state: MirrorState) -> str:
 def is_resync_halted(state: MirrorState) -> bool:
     """Whether this primary runs no resync, and begins none while the reason in `why_no_resync` lasts."""
     is_idle = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE
-    return is_idle and not state.compare_all_next and bool(why_no_resync(state))
+    return is_idle and not state.is_resync_forced and bool(why_no_resync(state))
 
 
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
-    """Begin a resync, unless one is under way or `why_no_resync` gives a reason against it."""
-    if state.peer_sync is not PeerSync.NONE or (not state.compare_all_next and why_no_resync(state)):
+    """Begin a resync, unless one is under way, or `why_no_resync` gives a reason against it and it is not forced."""
+    if state.peer_sync is not PeerSync.NONE or (not state.is_resync_forced and why_no_resync(state)):
         return
     record = state.record
     if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
@@ -60,7 +60,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     known = theirs.generation in record.bases or theirs.generation == record.generation
     mine = state.hello()
     restored = theirs.is_restored(mine) or mine.is_restored(theirs)
-    by_log = known and state.log_usable and theirs.log_usable and not state.compare_all_next and not restored
+    by_log = known and state.log_usable and theirs.log_usable and not state.is_resync_forced and not restored
     base = theirs.generation
     if not by_log:
         # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
@@ -69,7 +69,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         base = Generation(0, state.draw_tag())
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
-        state.log_usable, state.compare_all_next = True, False
+        state.log_usable, state.is_resync_forced = True, False
     if theirs.tally is not None and theirs.tally > record.tally:
         # `tally` raises only equal tallies, and the target does not take a lower one. So this node catches up.
         state.persist(tally=theirs.tally)
@@ -161,15 +161,15 @@ def on_space_freed(state: MirrorState) -> None:
     the resync would never end.
     """
     if state.phase is MirrorPhase.PRIMARY and state.lost_when_full and not state.disk_failed:
-        state.compare_all_next |= state.peer_hello is not None and state.peer_hello.full
+        state.is_resync_forced |= state.peer_hello is not None and state.peer_hello.full
 
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
     """An order to resync: disconnect the peer, and compare everything when it is back."""
-    if by_person:  # Only a person may overrule `why_no_resync`.
-        state.compare_all_next, state.disk_failed = True, False
+    if by_person:  # A person vouches for this copy. The agent's own order must not overrule `why_no_resync`.
+        state.is_resync_forced, state.disk_failed = True, False
     else:
         state.log_usable = False
     if state.session is not None:
         state.out.append(Disconnect(state.session, "a full comparison was ordered"))
-    state.out.append(MarkEverything())  # A restart forgets `compare_all_next`, but not what the activity log says.
+    state.out.append(MarkEverything())  # A restart forgets `is_resync_forced`, but not what the activity log says.

@@ -167,8 +167,11 @@ class MirrorState:
     True once it has become primary, or has had the same generation as the peer, since its start. False again when it
     hears that the peer goes on without it.
     """
-    compare_all_next: bool = False
-    """The next resync must compare everything. An order to resync sets this, and so does `source.on_space_freed`."""
+    is_resync_forced: bool = False
+    """The next resync begins even if `source.why_no_resync` gives a reason against it, and compares everything.
+
+    A person's order to resync sets this, and so does `source.on_space_freed`. To only compare, clear `log_usable`.
+    """
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
     resign_order: Demote | Stop | None = None

@@ -120,7 +120,8 @@ def on_touched(state: MirrorState, path: str) -> None:
     if state.is_primary:
         claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
     elif state.phase is MirrorPhase.SECONDARY:
-        state.out.append(MarkEverything())  # A resync that has just ended may have cleared the agent's own mark.
+        # The agent has made the log say "everything" already, but a resync that has ended since may have cleared it.
+        state.out.append(MarkEverything())
         state.persist(consistent=False)
         on_lost(state)
     if state.session is not None:
