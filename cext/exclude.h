@@ -160,7 +160,8 @@ static inline bool exclude_path(const char *patterns, const char *path)
 	return exclude_entry(patterns, above);
 }
 
-// Whether `name` in `folder` is excluded; `folder` itself is not. "" is the replicated directory.
+// Whether `name` in `folder` is excluded. The caller knows that `folder` is not excluded.
+// "" is the replicated directory.
 static inline bool exclude_child(const char *patterns, const char *folder, const char *name)
 {
 	char path[EXCLUDE_PATH_BYTES];

@@ -8,7 +8,7 @@
 //   AUTO_CLOSE int fd = ...;		closes it unless it is negative; errno stays
 //   AUTO_FREE char *copy = ...;	frees it
 //
-// A lock that ends before its function gets a block of its own. No other file unlocks by hand.
+// To release a lock before its function ends, put it into a block of its own. No other file unlocks by hand.
 #ifndef FARM_SCOPED_H
 #define FARM_SCOPED_H
 

@@ -56,7 +56,7 @@ int run_fail_by_peer(struct run *run, int code, const char *text)
 	if (!run->failed) {
 		run->error->code = code;
 		run->error->is_peers = 1;
-		// An agent of an older release tells the peer's errors by these words.
+		// Do not change these words: an agent of an older release recognises the peer's errors by them.
 		snprintf(run->error->text, sizeof(run->error->text), "the peer has stopped: %s", text);
 	}
 	__atomic_store_n(&run->failed, 1, __ATOMIC_RELEASE);

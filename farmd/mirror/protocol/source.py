@@ -18,7 +18,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 
 def why_no_resync(state: MirrorState) -> str:
-    """Why no resync may overwrite the peer's copy unless it is forced (`is_resync_forced`); "" if a resync may begin."""
+    """Why no resync may overwrite the peer's copy unless it is forced; "" if a resync may begin."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         mixed = (

@@ -28,7 +28,7 @@ _QUICK_S = 0.25
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
 """The resync skips to its last round only if no more than this differs: see `ActivityLog.has_little`."""
 _SYNC_BYTES = 512 << 20
-"""If a round sent more than this and left nothing, both disks are synced: no later resync need send it again."""
+"""If a round sent more than this and skipped no file, both disks are synced: no later resync sends it again."""
 
 
 @dataclass(slots=True)
