@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -26,6 +26,7 @@ from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.mirror.connection.control import KIND, Control
 from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.node import status as nodestatus
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
@@ -601,3 +602,15 @@ def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
         await agent.peer.close()
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(("newer", "offers_the_peer"), [("this", False), ("neither", True)])
+def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_nothing_else(
+    monkeypatch: pytest.MonkeyPatch, newer: str, offers_the_peer: bool
+) -> None:
+    monkeypatch.setattr(nodestatus, "why_unreachable", lambda *_: "")
+    monkeypatch.setattr(nodestatus, "_newer", lambda _: newer)
+    agent = MagicMock(journal=MagicMock(is_untrusted=False, bypassed="/srv/db"))
+    agent.resync.last_verify.doubts_this_copy.return_value = False
+
+    assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer

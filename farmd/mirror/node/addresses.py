@@ -72,7 +72,8 @@ class AddressWatch:
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
                 raise
-            agent.config = changed  # Only now: the peer changes to the arbiter that this setting names.
+            # Not before the arbiter is made: the peer is told this setting, and then changes its arbiter, too.
+            agent.config = changed
             self._read_at_s = 0.0
             if agent.arbiter_silence() is not None or agent.trouble.startswith(_STILL_OLD):
                 agent.trouble = ""  # The trouble was about the old arbiter.

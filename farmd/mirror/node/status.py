@@ -128,6 +128,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"the last verify found that this copy differs from that of {peer}", step
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
+        step = "Promote this node: its copy is the newer one" if _newer(agent) == "this" else step
         return f"programs have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"

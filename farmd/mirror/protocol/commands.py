@@ -91,6 +91,7 @@ class StopServing:
 
     With `when_idle`, programs get some seconds to close their files, and the event ServingEnded follows the unmount.
     Otherwise operations under way fail: on return none of them touches the disk any more, and no event follows.
+    But while the disk hangs (`MirrorState.disk_hangs`) the data path is only killed, and may still change the copy.
     """
 
     when_idle: bool

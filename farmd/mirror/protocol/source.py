@@ -18,7 +18,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 
 def why_no_resync(state: MirrorState) -> str:
-    """Why no resync may overwrite the peer's copy unless it is forced; "" if a resync may begin."""
+    """The reason against a resync of the peer's copy; "" if there is none. `is_resync_forced` overrules it."""
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         mixed = (
@@ -48,7 +48,7 @@ def is_resync_halted(state: MirrorState) -> bool:
 
 
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
-    """Begin a resync, unless one is under way, or `why_no_resync` gives a reason against it and it is not forced."""
+    """Begin a resync, unless one is under way, or `why_no_resync` gives a reason that is not overruled."""
     if state.peer_sync is not PeerSync.NONE or (not state.is_resync_forced and why_no_resync(state)):
         return
     record = state.record

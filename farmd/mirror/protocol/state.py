@@ -170,7 +170,8 @@ class MirrorState:
     is_resync_forced: bool = False
     """The next resync begins even if `source.why_no_resync` gives a reason against it, and compares everything.
 
-    A person's order to resync sets this, and so does `source.on_space_freed`. To only compare, clear `log_usable`.
+    A person's order to resync sets this, and so does `source.on_space_freed`.
+    To compare everything without overruling `why_no_resync`, clear `log_usable` instead.
     """
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
