@@ -614,3 +614,15 @@ def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_not
     agent.resync.last_verify.doubts_this_copy.return_value = False
 
     assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer
+
+
+@pytest.mark.parametrize(("peers_epochs", "newer"), [((1, 2), None), ((1,), "this")])
+def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_one(
+    peers_epochs: tuple[int, ...], newer: str | None
+) -> None:
+    history = [Mock(generation=Generation(epoch, 7)) for epoch in peers_epochs]
+    agent = MagicMock()
+    agent.core.record = Mock(consistent=True, generation=Generation(1, 7), history=history[:1], tally=0)
+    agent.peer.hello = Mock(consistent=False, generation=history[-1].generation, history=history, tally=0)
+
+    assert nodestatus._newer(agent) == newer

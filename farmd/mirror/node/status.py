@@ -16,7 +16,7 @@ from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
-from farmd.mirror.protocol.generation import BLANK, Cause, History, newer
+from farmd.mirror.protocol.generation import BLANK, Cause, History, knows, newer
 from farmd.mirror.protocol.messages import RESTORED_GAP
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
@@ -211,7 +211,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
 
 
 def _newer(agent: Agent) -> str | None:
-    """Which copy has data that the other lacks; None if the peer has not said what it has."""
+    """Which copy has data that the other lacks; None if the peer has not said what it has, or if no copy has all."""
     mine, theirs = agent.core.record, agent.peer.hello
     if theirs is None:
         return None
@@ -219,6 +219,12 @@ def _newer(agent: Agent) -> str | None:
     tally = mine.tally if theirs.tally is None else theirs.tally
     if mine.consistent and theirs.consistent and abs(ahead := mine.tally - tally) >= RESTORED_GAP:
         return "this" if ahead > 0 else "peer"
+    # A half-synced copy may have writes that the other lacks: its disk may have failed while it was primary alone.
+    if not (mine.consistent or theirs.consistent) or any(
+        not one.consistent and knows(one.history[:-1], other.generation)
+        for one, other in ((mine, theirs), (theirs, mine))
+    ):
+        return None
     return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 

@@ -46,7 +46,7 @@ class Cause(StrEnum):
     ALONE = "alone"
     """A primary went on without its peer, or claimed a register that was lost or may name a given-up copy."""
     FORCED = "forced"
-    """The administrator accepted a loss."""
+    """A forced claim began it: the administrator overruled the register, or promoted a half-synced copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,8 @@ class Relation(StrEnum):
 
     EQUAL = "equal"
     AHEAD = "ahead"
-    """This node's copy is a later state of the peer's copy. Overwriting the peer's loses no acknowledged write."""
+    """This node's copy is a later state of the peer's copy. `handshake.compare` also says so if the peer's copy is not
+    consistent. That copy may still have newer writes: see `MirrorState.newer_peer`."""
     BEHIND = "behind"
     """The peer's copy is a later state of this node's copy."""
     DIVERGED = "diverged"

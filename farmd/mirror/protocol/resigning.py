@@ -4,9 +4,9 @@
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 
-A primary whose disk hangs can make nothing durable, and that disk may only be busy. So the agent refuses new orders.
-Two kinds of order wait here instead: one from before the hang, and the `Stop` that a signal causes.
-With `force`, or when the hang has lasted for three minutes
+A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
+`stop` without `force`. Two kinds of order wait here instead: one from before the hang, and the `Stop` that a signal
+causes. With `force`, or when the hang has lasted for three minutes
 (`hangingdisk.HANDOVER_PEER_TIMEOUTS`), the primary steps down instead. The copies are then as after a crash.
 """
 

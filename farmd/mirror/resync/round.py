@@ -136,7 +136,8 @@ class RoundSender:
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
-        # If the round has skipped a path, the target's file may still have that name, and so another link count.
+        # A skipped path may still be a name of this file on the target. Its link count then differs, and the target
+        # reports the file as missing although the log is right.
         if self._frozen and not self.left.unknown_names:
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"
