@@ -190,7 +190,8 @@ static int reconcile_self(struct target *target, struct listing *listing)
 		return target_fail(target, errno, "reading", listing->folder->path, "");
 	if (same && meta_same(&listing->self, &mine.meta))
 		return 0;
-	// A copying pass moves a directory's time when it changes names in it. So it does not report the time alone.
+	// A copying pass itself changes a directory's mtime when it changes names in it. So it reports no directory
+	// that differs only in its mtime.
 	if (!hashset_has(&target->made, name_key(target, listing->folder->path)) &&
 	    (!target->writes || !same || mine.meta.mode != listing->self.mode || mine.meta.uid != listing->self.uid ||
 	     mine.meta.gid != listing->self.gid))

@@ -3,7 +3,7 @@
 //
 //   verdict          a copying pass                                    a reporting pass
 //   NAME_EQUAL       nothing                                           nothing
-//   NAME_FOLDER      lists it, if a limited run includes all below it  the same
+//   NAME_FOLDER      nothing; lists it below a selected "path/"        the same
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
 //   NAME_CHANGING    keeps what is here, lists the directory again     lists the directory again
 //   NAME_LINK        deletes what is here, makes a link                reports it

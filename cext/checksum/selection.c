@@ -4,7 +4,7 @@
 #include "selection.h"
 #include "tree.h"
 
-// This hash needs no secret: a path with the same hash as a listed one is only compared, too.
+// This hash needs no secret: at worst, a collision makes the run compare a path that is not in the list.
 static struct digest key_of(const char *path, size_t length)
 {
 	XXH128_hash_t hash = XXH3_128bits(path, length);

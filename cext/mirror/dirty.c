@@ -46,8 +46,9 @@ static void measure_file(struct mirror *fs, struct inode *inode)
 	struct stat st;
 	int fd = inode_get(fs, inode);
 
-	// A file with several names counts as large. Else: 1. A change of the file is reported only by the event of
-	// one name's directory. 2. That name is removed, so a resync does not find the file in that directory.
+	// Nor does the directory's event cover a file with several names. Else: 1. A change of the file is reported
+	// only by the event of one name's directory. 2. That name is removed, so a resync does not find the file in
+	// that directory.
 	inode->large = fd < 0 || inode_stat(fd, &st) || st.st_size > SMALL_BYTES || st.st_nlink > 1;
 	inode->measured = true;
 	inode_put(inode, fd);
@@ -233,8 +234,9 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 	return small;
 }
 
-// A large file is reported before it is removed. Else: 1. A program removes it and writes another of the same name and
-// size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the sizes.
+// A file above 1 MiB is reported before it is removed. Else: 1. A program removes it and writes another of the same
+// name and size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the
+// sizes.
 //
 // A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
 // file's contents into it. So while the peer is away, a file that loses one of several names is reported as a whole.

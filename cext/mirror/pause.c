@@ -2,8 +2,8 @@
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
 // primary's changes wait meanwhile; send_alive() tells the primary that this process lives.
 //
-// In image mode the copy is one file, the *image*, which is too large to be read in that moment. So the receiver also
-// notes which pieces of 64 KiB it has written.
+// In image mode the copy is one file, the *image*, which is too large to be read in that moment. So the trial copies
+// the image beforehand. Then it copies again only the pieces of 64 KiB that the receiver has noted as written.
 // The note does not say in which file a piece lies. So the trial may copy a piece of the image that has not changed,
 // which only costs a little time.
 #include <poll.h>

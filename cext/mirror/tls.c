@@ -116,7 +116,7 @@ struct mirror_tls *mirror_tls_open(int fd, const struct mirror_tls_config *confi
 	pthread_mutex_init(&tls->lock, NULL);
 	tls->fd = fd;
 	fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) | O_NONBLOCK);
-	// The handshake writes with write(2). If the peer is gone, that is to fail, not to raise a signal.
+	// The handshake writes with write(2). If the peer is gone, the write must fail with EPIPE, and raise no signal.
 	signal(SIGPIPE, SIG_IGN);
 	if (start_tls(tls, config, error, size)) {
 		mirror_tls_close(tls);

@@ -24,12 +24,12 @@ enum wire_op {
 	WIRE_CREATE,   // regular file `other`, name in `fid`, mode, umask, uid, gid
 	WIRE_MKDIR,
 	WIRE_MKNOD,   // + rdev
-	WIRE_SYMLINK, // second name: the target
+	WIRE_SYMLINK, // the payload's second name: where the link leads
 	WIRE_TMPFILE, // without a name
 	WIRE_LINK,    // inode `other` gets a name in `fid`
 	WIRE_UNLINK,
 	WIRE_RMDIR,
-	WIRE_RENAME,   // name in `fid` becomes second name in `other`; mode = RENAME_* flags
+	WIRE_RENAME,   // the payload's first name, in `fid`, moves to its second, in `other`; mode: RENAME_*
 	WIRE_WRITE,    // data at offset
 	WIRE_TRUNCATE, // to length
 	WIRE_ALLOCATE, // fallocate: mode, offset, length
