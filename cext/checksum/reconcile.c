@@ -3,13 +3,14 @@
 //
 //   verdict          a copying pass                                    a reporting pass
 //   NAME_EQUAL       nothing                                           nothing
-//   NAME_FOLDER      nothing; lists it below a selected "path/"        the same
+//   NAME_FOLDER      nothing (1)                                       the same
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
 //   NAME_CHANGING    keeps what is here, lists the directory again     lists the directory again
 //   NAME_LINK        deletes what is here, makes a link                reports it
 //   NAME_NEW         deletes what is here, makes the name anew         reports it, and all below a directory
 //   NAME_BLOCKS      compares the blocks, and writes those that differ  compares the blocks
 //   NAME_META        sets owner, mode, time and attributes             reports it
+// (1) If the run is limited to a "path/" above this directory, it lists the directory.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

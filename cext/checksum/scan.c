@@ -96,7 +96,7 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 		return -1;
 	if (xattrs_read(folder, *entry->name ? entry->name : NULL, found->xattrs))
 		return skip(found, errno);
-	if (known)
+	if (known && found->kind != CONTENT_SKIP) // A link that cannot be read has no text to send.
 		found->kind = CONTENT_KNOWN;
 	return 0;
 }

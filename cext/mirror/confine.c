@@ -29,7 +29,8 @@
 #include "inode.h"
 
 #define PLACES 32
-// A device can be written also on a read-only mount. Not noexec: Python and OpenSSL load libraries later.
+// nodev, because a device can be written even on a read-only mount. Not noexec: Python and OpenSSL load libraries
+// later.
 #define READABLE (MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV)
 #define NEW_ROOT "/tmp"
 #define SCRATCH	 "size=256m,mode=755"

@@ -327,9 +327,9 @@ int mirror_stop(struct mirror *fs, int force)
 	int code;
 
 	mirror_thaw(fs);
-	// With `force`, do not try a plain unmount. The file system is also bind-mounted at each replicated directory.
-	// So: 1. The plain unmount succeeds while programs still use those mounts. 2. Their operations go on waiting
-	// for a peer that is gone.
+	// With `force`, do not try a plain unmount, because the file system is also bind-mounted at each replicated
+	// directory. Else: 1. The plain unmount succeeds while programs still use those mounts. 2. Their operations go
+	// on waiting for a peer that is gone.
 	code = force ? -EBUSY : device_unmount(fs, 0);
 	if (code && code != -EINVAL && code != -ENOTCONN) {
 		if (!force)

@@ -266,7 +266,8 @@ uint64_t inode_ino(int part, uint64_t ino);
 // Keeps writes out of a file while it is copied: a write holds this lock for reading; copy_file_range, fallocate and
 // setattr hold it for writing. 256 locks serve all files.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
-// The inode of `fd`, which is `name` in `parent` (NULL: it has no name). Counts one look-up for the kernel.
+// The inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is always needed.
+// Counts one look-up for the kernel.
 int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		  struct inode **out);
 // The same for an O_PATH descriptor, which it takes over.

@@ -66,7 +66,9 @@ bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct re
 void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
-	if (ms) { // Returns when the reader has applied the frames that it has read, or waits for room on the disk.
+	// Returns when the reader has applied the frames that it has read, or when the reader waits for room on the
+	// disk.
+	if (ms) {
 		HOLD_LOCK(&applying);
 	}
 }

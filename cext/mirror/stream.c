@@ -269,7 +269,8 @@ static int payload_of(struct change *change, struct iovec parts[3])
 // Whether the peer can be told about this inode. If the inode lost its last name before the peer learned its fid, the
 // peer neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data
 // path does not know (unknown_names.c), or may have such names, this drops the peer, and a resync must send the change.
-// If this node's disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over.
+// If this node's disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over. (For
+// a change's second inode, send_change() drops the peer all the same.)
 static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode, struct op *op)
 {
 	int has_names = 0;

@@ -26,8 +26,8 @@ from farmd.mirror.protocol.commands import (
     Command,
     Disconnect,
     Flush,
-    LogUnsynced,
     MarkEverything,
+    MarkUnsyncedData,
     MayForget,
     OrderDone,
     OrderRefused,
@@ -149,8 +149,10 @@ def test_a_promoted_node_inherits_before_it_serves() -> None:
     kinds = _kinds(commands)
 
     assert [
-        kinds.index(each) for each in (StopReceiving, LogUnsynced, Persist, SetGate, StartServing, OrderDone)
-    ] == sorted(kinds.index(each) for each in (StopReceiving, LogUnsynced, Persist, SetGate, StartServing, OrderDone))
+        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, OrderDone)
+    ] == sorted(
+        kinds.index(each) for each in (StopReceiving, MarkUnsyncedData, Persist, SetGate, StartServing, OrderDone)
+    )
     assert (node.phase, node.record.generation) == (MirrorPhase.PRIMARY, claim.new)
     assert node.record.bases == {G1}
 

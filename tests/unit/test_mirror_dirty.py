@@ -227,7 +227,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
 
 def test_what_is_inherited_is_everything_for_the_journal_alone() -> None:
     log = ActivityLog(Bounds(), Bitmap())
-    log.log_unsynced()
+    log.mark_unsynced_data()
     log.coarse(LARGE[0])
     assert log.bitmap().everything
     assert not log.everything
@@ -405,15 +405,15 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
     assert list(batch.fine.values()) == [1]
 
 
-@pytest.mark.parametrize("logs_unsynced", [False, True])
-def test_nothing_of_a_damaged_journal_is_believed_later(tmp_path: Path, logs_unsynced: bool) -> None:
+@pytest.mark.parametrize("has_unsynced_data", [False, True])
+def test_nothing_of_a_damaged_journal_is_believed_later(tmp_path: Path, has_unsynced_data: bool) -> None:
     """The journal was written under other exclusions, and the administrator goes back to those."""
     path, other = SlowEvents(), bytes(len(MIRROR))
     path.is_stuck = False
     for _ in range(2):  # Both halves.
         clear(file := tmp_path / "journal", MIRROR)
     keeper = logkeeper.LogKeeper(
-        cast(MirrorFileSystem, path), file, other, print, pytest.fail, print, logs_unsynced=logs_unsynced
+        cast(MirrorFileSystem, path), file, other, print, pytest.fail, print, has_unsynced_data=has_unsynced_data
     )
     with keeper.changing() as log:
         log.received_is_synced()

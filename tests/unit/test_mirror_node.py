@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
@@ -88,6 +88,10 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
         await agent._ask_arbiter(ReadRegister())
         assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
         assert "promote the other node" in _trouble(agent, connected=True)
+        with patch.object(nodestatus, "_newer", return_value="this"):
+            assert "the other node" not in _trouble(agent, connected=True), "its copy lacks writes"
+        with patch.object(nodestatus, "_peer_may_serve", return_value=True):
+            assert _trouble(agent, connected=True) == "this node serves no more"
 
     asyncio.run(check())
 

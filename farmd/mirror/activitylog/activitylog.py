@@ -114,8 +114,8 @@ class ActivityLog:
         self._bounds = bounds
         self._paired = False
         """The peer is attached, and gets every change."""
-        self._logs_unsynced = False
-        """See `log_unsynced`."""
+        self._has_unsynced_data = False
+        """See `mark_unsynced_data`."""
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
@@ -200,25 +200,25 @@ class ActivityLog:
         """A checkpoint ended: both disks have every change that the events up to `number` reported."""
         if self._everything is not None and self._everything <= number:
             self._everything = None
-            self._logs_unsynced = False
+            self._has_unsynced_data = False
             self._write(EverythingMark(False))
         self._sending = Batch()
         for extent in [extent for extent, at in self._last_event.items() if at <= number]:
             self._drop(extent)
 
-    def log_unsynced(self) -> None:
+    def mark_unsynced_data(self) -> None:
         """Let the journal say "everything" until `received_is_synced`.
 
         This node has not synced the data that it received as secondary, so it could lose them in a power cut.
         """
-        self._logs_unsynced = True
+        self._has_unsynced_data = True
         self.wants_dump = True
 
     def received_is_synced(self) -> None:
         """What this node received as secondary is on its disk now."""
-        if self._logs_unsynced and self._everything is None:
+        if self._has_unsynced_data and self._everything is None:
             self._write(EverythingMark(False))
-        self._logs_unsynced = False
+        self._has_unsynced_data = False
 
     # ---- a resync ----
 
@@ -281,7 +281,7 @@ class ActivityLog:
         self._lines = []
         used = {extent.handle for extent in self._last_event}
         self._last_seen = {handle: where for handle, where in self._last_seen.items() if handle in used}
-        unknown = self._logs_unsynced or self._everything is not None
+        unknown = self._has_unsynced_data or self._everything is not None
         copy = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
         for extent in self._last_event:
             mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))

@@ -47,12 +47,12 @@ class LogKeeper:
         failed: Callable[[str], None],
         synced: Callable[[int], None],
         *,
-        logs_unsynced: bool = False,
+        has_unsynced_data: bool = False,
     ) -> None:
         """Read the journal and start the threads. A damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
-        `logs_unsynced`: the journal says "everything" only because of `ActivityLog.log_unsynced`.
+        `has_unsynced_data`: the journal says "everything" only because of `ActivityLog.mark_unsynced_data`.
         `synced` gets a number when both disks are synced; the log then waits for `may_forget`.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
@@ -60,12 +60,12 @@ class LogKeeper:
         """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest that `may_forget` has got."""
         self._file, bitmap = open_for_writing(path, mirror)
         if bitmap is None:
-            bitmap, logs_unsynced = Bitmap(everything=True), False
-        if logs_unsynced:
+            bitmap, has_unsynced_data = Bitmap(everything=True), False
+        if has_unsynced_data:
             bitmap.everything = False
         self._log = ActivityLog(Bounds(), bitmap)
-        if logs_unsynced:
-            self._log.log_unsynced()
+        if has_unsynced_data:
+            self._log.mark_unsynced_data()
         self._lock = threading.Lock()
         """Guards the log and the journal."""
         self._between_changes: deque[Callable[[], None]] = deque()

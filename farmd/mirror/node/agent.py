@@ -219,8 +219,8 @@ class Agent:
                 self._tasks.start(self._flush(command.number))
             case do.MarkEverything():
                 await self._mark_everything()
-            case do.LogUnsynced() if self.secondary.received:
-                self.journal.log_unsynced()
+            case do.MarkUnsyncedData() if self.secondary.received:
+                self.journal.mark_unsynced_data()
             case do.ClearActivityLog():
                 self.journal.clear()
             case do.PublishEvent():
@@ -293,7 +293,7 @@ class Agent:
             return
         self.is_mounting = False
         self.journal.forget_bypass()
-        if self.journal.logs_unsynced:
+        if self.journal.has_unsynced_data:
             self._tasks.start(self._sync_received())
 
     async def _watch_directories(self) -> None:

@@ -110,7 +110,7 @@ class Mounting:
                 tell=self._tell,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 synced=self._tell_synced,
-                logs_unsynced=bool(log.get("logs_unsynced")),
+                has_unsynced_data=bool(log.get("logs_unsynced")),
             )
         except BaseException:
             fs.unmount(force=True)

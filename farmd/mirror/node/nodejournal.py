@@ -57,7 +57,7 @@ class NodeJournal:
         self.path = folder / FILE
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
-        self.logs_unsynced = False
+        self.has_unsynced_data = False
         """The journal says "everything" only because this node has not synced what it received as secondary."""
         self._opened, self._file_systems = ExitStack(), list[int]()
         self._syncing = threading.Lock()
@@ -99,7 +99,7 @@ class NodeJournal:
     def clear(self) -> None:
         """Begin an empty journal and remove the flag files: both copies are equal."""
         clear(self.path, self.owner)
-        self.logs_unsynced = False
+        self.has_unsynced_data = False
         self.clear_must_compare_all()
         self.forget_bypass()
         self._has_failed = self._has_failed_anew = False
@@ -152,7 +152,7 @@ class NodeJournal:
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""
         clear(self.path, self.owner, Bitmap(everything=True))
-        self.logs_unsynced = False
+        self.has_unsynced_data = False
         self.clear_must_compare_all()
 
     def set_must_compare_all(self) -> None:
@@ -166,7 +166,7 @@ class NodeJournal:
             self._compare_all_mark.unlink()
             sync_folder(self.path.parent)
 
-    def log_unsynced(self) -> None:
+    def mark_unsynced_data(self) -> None:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
 
         A power loss could take that data, and no log names it. The caller begins to sync the copy at once, which takes
@@ -180,7 +180,7 @@ class NodeJournal:
         if not bitmap.everything:
             bitmap.everything = True
             clear(self.path, self.owner, bitmap)
-            self.logs_unsynced = True
+            self.has_unsynced_data = True
 
     @property
     def must_compare_all(self) -> bool:

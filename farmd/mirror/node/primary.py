@@ -114,7 +114,7 @@ class PrimarySide:
             "peer_ms": int(self._config.peer_timeout_s * 1000),
         }
         journal = self._journal
-        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.logs_unsynced}
+        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.has_unsynced_data}
         try:
             await child.do("mount", settings=settings, log=log)
         except FarmError:
@@ -301,7 +301,7 @@ class PrimarySide:
 
     async def received_is_synced(self) -> None:
         """What this node received before its promotion is on its disk now: the activity log need not cover it."""
-        self._journal.logs_unsynced = False
+        self._journal.has_unsynced_data = False
         await self._do_if_mounted("log", received_is_synced=True)
 
     async def mark_everything(self) -> None:

@@ -14,7 +14,7 @@ from farmd.mirror.protocol.orders import Order, Promote
 PARTS: dict[type, str] = {
     do.ClaimRegister: "arbiter",
     do.Persist: "record",
-    do.LogUnsynced: "journal",
+    do.MarkUnsyncedData: "journal",
     do.StopReceiving: "receiver",
     do.StartServing: "mount",
 }

@@ -147,10 +147,14 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
         return agent.trouble or agent.peer.trouble
-    step = "promote the other node; or mend the cause, and promote this node"
+    step = "; promote the other node; or mend the cause, and promote this node"
     if not connected:
-        step = f"see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
-    return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + f"; {step}"
+        step = f"; see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
+    elif _peer_may_serve(agent) or agent.core.status().split_brain:
+        step = ""  # No promotion would be granted.
+    elif _newer(agent) == "this":
+        step = "; mend the cause, and promote this node: its copy is the newer one"
+    return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + step
 
 
 def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:

@@ -17,7 +17,7 @@ from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, Register
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Disconnect,
-    LogUnsynced,
+    MarkUnsyncedData,
     MirrorEventType,
     ReadRegister,
     StartServing,
@@ -223,7 +223,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     cause = Cause.PROMOTED
     if claim.forced:
         cause = Cause.FIRST if claim.expected == BLANK else Cause.FORCED
-    state.out += [StopReceiving(), LogUnsynced()]
+    state.out += [StopReceiving(), MarkUnsyncedData()]
     # A forced claim may skip generations that the activity log does not cover. So the node drops its bases (rule 9 in
     # `core`), and the next resync compares everything.
     skipped = {"bases": frozenset[Generation]()} if claim.forced else {}

@@ -117,7 +117,7 @@ class StopReceiving:
 
 
 @dataclass(frozen=True, slots=True)
-class LogUnsynced:
+class MarkUnsyncedData:
     """Make the activity log cover data that this node received but has not synced. Durable on return."""
 
 
@@ -242,7 +242,7 @@ Command = (
     | StopServing
     | StartReceiving
     | StopReceiving
-    | LogUnsynced
+    | MarkUnsyncedData
     | MarkEverything
     | StartResync
     | Checkpoint

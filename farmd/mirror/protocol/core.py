@@ -43,8 +43,8 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
     tally is two or more behind is new, or was restored from a snapshot. It overwrites no consistent copy, and its
     resync compares everything. A restored node that has met a peer with a copy refuses a promotion without
-    `--accept stale`. It can still become primary: with that option, or before it has met the peer. If the peer's copy
-    is half-synced, it is then overwritten. If the peer's copy is consistent, the nodes have a split brain (rule 7).
+    `--accept stale`. It can still become primary: with that option, or before it has met the peer. As primary it
+    overwrites a half-synced copy of the peer. With a consistent copy of the peer it has a split brain (rule 7).
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A

@@ -16,8 +16,8 @@ from farmd.mirror.protocol.commands import (
     Connect,
     Disconnect,
     Flush,
-    LogUnsynced,
     MarkEverything,
+    MarkUnsyncedData,
     MayForget,
     OrderDone,
     OrderRefused,
@@ -121,8 +121,8 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
         case StopReceiving():
             data_path.receiving = False
             _still_whole(host)
-        case LogUnsynced():
-            _log_unsynced(host, data_path)
+        case MarkUnsyncedData():
+            _mark_unsynced_data(host, data_path)
         case MarkEverything():
             data_path.mark_everything()
             host.world.counts["compared"] += 1
@@ -150,19 +150,19 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
             host.tell(Flushed(command.number))
         case ClearActivityLog():
             host.journal.begin(Bitmap())
-            data_path.logs_unsynced = False
+            data_path.has_unsynced_data = False
             host.note_repair(False)
         case _:
             raise AssertionError(f"no such command: {command}")
 
 
-def _log_unsynced(host: Host, data_path: SimDataPath) -> None:
+def _mark_unsynced_data(host: Host, data_path: SimDataPath) -> None:
     """Until it is on this node's disk, a power loss could take what came from the last primary."""
     bitmap = host.trusted_journal()
     if data_path.has_unsynced and not bitmap.everything:
         bitmap.everything = True
         host.journal.begin(bitmap)
-        data_path.logs_unsynced = True
+        data_path.has_unsynced_data = True
 
 
 def _still_whole(host: Host) -> None:

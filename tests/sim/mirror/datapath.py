@@ -92,18 +92,18 @@ class SimDataPath:
         # As secondary.
         self.receiving = False
         self._receiver: ResyncReceiver | None = None
-        self.has_unsynced = self.logs_unsynced = False
+        self.has_unsynced = self.has_unsynced_data = False
 
     # ---- mounting ----
 
     def mount(self, bounds: Bounds) -> None:
         """Let applications in. The log begins with what the journal holds, as `LogKeeper` begins it."""
         bitmap = self.host.journal.read() or Bitmap(everything=True)
-        if self.logs_unsynced:
+        if self.has_unsynced_data:
             bitmap.everything = False
         self.log = ActivityLog(bounds, bitmap)
-        if self.logs_unsynced:
-            self.log.log_unsynced()
+        if self.has_unsynced_data:
+            self.log.mark_unsynced_data()
             self.jobs.append(self._sync_received(self.log))
         self.log.wants_dump = True
         self.log.write_to(self.host.journal)
@@ -119,7 +119,7 @@ class SimDataPath:
         while self.host.slow:
             yield
         self.disk.end_sync(begun)
-        self.has_unsynced = self.logs_unsynced = False
+        self.has_unsynced = self.has_unsynced_data = False
         if self.log is log:
             log.received_is_synced()
             log.write_to(self.host.journal)
@@ -147,7 +147,7 @@ class SimDataPath:
             self.log.write_to(self.host.journal)
         else:
             self.host.journal.begin(Bitmap(everything=True))
-            self.logs_unsynced = False
+            self.has_unsynced_data = False
         self.host.note_repair(False)
 
     def start_resync(self, job: Job) -> None:

@@ -284,7 +284,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.LOSS_FORGIVEN: [(ActivityLog, "peer_lost", _forgive)],
     Mutant.SENT_TOO_MUCH: [(ActivityLog, "sent", _drop_all_sent)],
     Mutant.FAILURE_FORGOTTEN: [(ActivityLog, "give_back", _forget_taken)],
-    Mutant.NO_INHERITANCE: [(ActivityLog, "log_unsynced", _nothing)],
+    Mutant.NO_INHERITANCE: [(ActivityLog, "mark_unsynced_data", _nothing)],
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
     Mutant.LOG_IGNORED: [(LogResync, "_receive_bitmap", _bitmap_dropped)],
     Mutant.SOURCE_UNSYNCED: [(round_module, "sync_file_system", _nothing)],

@@ -14,7 +14,7 @@ from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     ClearActivityLog,
-    LogUnsynced,
+    MarkUnsyncedData,
     Persist,
     SendToPeer,
     SetGate,
@@ -48,7 +48,7 @@ STRUCK = (
     Persist,
     SendToPeer,
     SetGate,
-    LogUnsynced,
+    MarkUnsyncedData,
     StartServing,
     StartReceiving,
     StartResync,
