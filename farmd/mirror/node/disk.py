@@ -31,7 +31,9 @@ So the agent follows no link in this folder, and opens only regular files (`open
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _NO_INODES = 100
-"""With fewer free inodes a disk counts as full; a small disk below 1 %. Btrfs has no limit, and reports 0 of 0."""
+"""With fewer free inodes a disk counts as full. For a disk with few inodes the limit is 1 % of them.
+
+Btrfs has no limit, and reports 0 of 0."""
 _LOOK_S = 1.0
 
 
@@ -151,7 +153,10 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 
 def log_in_a_thread(form: str, *values: object) -> None:
-    """The log may be a file on a hanging disk. If the agent's loop waited for it, `status` would get no answer."""
+    """Write a warning from another thread.
+
+    The agent's standard error may be a file on the hanging disk. A loop that waited for it could not answer `status`.
+    """
     asyncio.get_running_loop().run_in_executor(None, lambda: logging.getLogger(__name__).warning(form, *values))
 
 

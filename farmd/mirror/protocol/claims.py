@@ -83,7 +83,9 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
         return
     state.persist(claim=None)
-    if register.generation != state.record.generation:
+    if register.generation.epoch < state.record.generation.epoch:
+        step_down(state, f"the arbiter has lost the register, so nobody knows whether {state.peer_name} has taken over")
+    elif register.generation != state.record.generation:
         step_down(state, f"the arbiter says that {state.peer_name} has taken over")
     elif state.io_suspended:
         # The register still names this node's generation: the denied claim rested on an old reading, which said that

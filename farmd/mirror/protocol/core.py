@@ -24,8 +24,8 @@ may fail in any way, nodes may crash at any time, and each may wrongly believe t
 2. *Start.* A node becomes primary only if its copy is consistent, the register names its generation, and the arbiter
    grants its claim of a new generation. Only an order with `--accept` overrules this.
 3. *Alone.* A primary that loses its peer acknowledges nothing until the arbiter has granted a new claim. Before the
-   node sends the claim, it records that the peer may be stale. If the claim is denied, the other node took over: the
-   primary steps down at once and keeps its activity log.
+   node sends the claim, it records that the peer may be stale. If the claim is denied, the other node may have taken
+   over: the primary steps down at once and keeps its activity log.
 4. *Unsynced data.* Before a node becomes primary, its activity log covers what it has received and not synced.
 5. *Follow.* A consistent copy may be overwritten only by a copy whose history contains its generation. Before the first
    change the target records that its copy is not to be trusted. The target may have been a primary that crashed while
