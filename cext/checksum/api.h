@@ -52,7 +52,7 @@ struct checksum_options {
 };
 
 // The engine writes this while it runs, and others may read it at any time. The caller sets `stop` and both limits.
-// Each field is read and written on its own, and orders nothing.
+// Each field is read and written on its own. No other memory access depends on it.
 struct checksum_progress {
 	uint32_t stop;		   // not 0: the run ends soon
 	uint32_t phase;		   // 0 greeting, 1 comparing directories, 2 contents, 3 making durable, 4 done

@@ -54,8 +54,9 @@ struct channel {
 	// The peer has sent FRAME_FAIL, and reads no more. The receiving thread sets this, sending threads read it.
 	int peer_has_failed;
 	uint64_t receive_key, receive_number;
-	uint64_t last_heard_ns; // the receiving thread writes it, and sending threads read it; it orders nothing
-	unsigned char *data;	// received, not yet taken
+	uint64_t
+	    last_heard_ns; // the receiving thread writes it, and sending threads read it; no other access depends on it
+	unsigned char *data; // received, not yet taken
 	size_t first, count;
 	pthread_t pinger;
 	int pinging, closing;

@@ -14,8 +14,8 @@ struct linked_inode *links_find(const struct links *links, uint64_t source)
 	if (!links->slots)
 		return NULL;
 	for (size_t at = slot_of(source, links->slots); links->by_source[at]; at = (at + 1) & (links->slots - 1))
-		if (links->names[links->by_source[at] - 1].source == source)
-			return &links->names[links->by_source[at] - 1];
+		if (links->inodes[links->by_source[at] - 1].source == source)
+			return &links->inodes[links->by_source[at] - 1];
 	return NULL;
 }
 
@@ -26,8 +26,8 @@ uint64_t links_owner(const struct links *links, uint64_t target)
 	// A target inode that was replaced leaves a stale slot in by_target. So compare with the entry's current
 	// target.
 	for (size_t at = slot_of(target, links->slots); links->by_target[at]; at = (at + 1) & (links->slots - 1))
-		if (links->names[links->by_target[at] - 1].target == target)
-			return links->names[links->by_target[at] - 1].source;
+		if (links->inodes[links->by_target[at] - 1].target == target)
+			return links->inodes[links->by_target[at] - 1].source;
 	return 0;
 }
 
@@ -43,12 +43,12 @@ static void insert(size_t *table, size_t slots, uint64_t inode, size_t value)
 static int grow(struct links *links)
 {
 	size_t room = links->room ? links->room * 2 : 64, slots = room * 4;
-	struct linked_inode *names = realloc(links->names, room * sizeof(*names));
+	struct linked_inode *names = realloc(links->inodes, room * sizeof(*names));
 	size_t *by_source = calloc(slots, sizeof(*by_source));
 	size_t *by_target = calloc(slots, sizeof(*by_target));
 
 	if (names)
-		links->names = names;
+		links->inodes = names;
 	if (!names || !by_source || !by_target) {
 		free(by_source);
 		free(by_target);
@@ -84,12 +84,12 @@ int links_set(struct links *links, uint64_t source, uint64_t target, const char 
 	}
 	found = links_find(links, source);
 	if (!found) {
-		found = &links->names[links->count++];
+		found = &links->inodes[links->count++];
 		*found = (struct linked_inode){.source = source};
 		insert(links->by_source, links->slots, source, links->count);
 	}
 	if (target && found->target != target) {
-		insert(links->by_target, links->slots, target, (size_t)(found - links->names) + 1);
+		insert(links->by_target, links->slots, target, (size_t)(found - links->inodes) + 1);
 		links->targets++;
 	}
 	found->target = target;
@@ -98,7 +98,7 @@ int links_set(struct links *links, uint64_t source, uint64_t target, const char 
 	return 0;
 }
 
-int links_keep(struct linked_inode *name, const char *path)
+int links_keep(struct linked_inode *inode, const char *path)
 {
 	size_t length = strlen(path) + 1;
 	struct link_path *kept = malloc(sizeof(*kept) + length);
@@ -106,21 +106,21 @@ int links_keep(struct linked_inode *name, const char *path)
 	if (!kept)
 		return -1;
 	memcpy(kept->path, path, length);
-	kept->next = name->alike;
-	name->alike = kept;
+	kept->next = inode->alike;
+	inode->alike = kept;
 	return 0;
 }
 
 void links_free(struct links *links)
 {
 	for (size_t i = 0; i < links->count; i++) {
-		for (struct link_path *kept = links->names[i].alike, *next; kept; kept = next) {
+		for (struct link_path *kept = links->inodes[i].alike, *next; kept; kept = next) {
 			next = kept->next;
 			free(kept);
 		}
-		free(links->names[i].path);
+		free(links->inodes[i].path);
 	}
-	free(links->names);
+	free(links->inodes);
 	free(links->by_source);
 	free(links->by_target);
 	memset(links, 0, sizeof(*links));

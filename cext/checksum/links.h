@@ -21,9 +21,9 @@ struct linked_inode {
 };
 
 struct links {
-	struct linked_inode *names;
+	struct linked_inode *inodes;
 	size_t count, room;
-	size_t *by_source, *by_target; // hash tables of index + 1 in `names`; 0: a free slot
+	size_t *by_source, *by_target; // hash tables of index + 1 in `inodes`; 0: a free slot
 	size_t slots, targets;	       // size of each table; entries in by_target
 };
 
@@ -33,7 +33,7 @@ uint64_t links_owner(const struct links *links, uint64_t target);
 // Notes the target inode and a path for `source`. -1 without memory.
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path);
 // Notes another name of the inode that had no difference. -1 without memory.
-int links_keep(struct linked_inode *name, const char *path);
+int links_keep(struct linked_inode *inode, const char *path);
 void links_free(struct links *links);
 
 #endif

@@ -12,10 +12,10 @@
 #include <stdint.h>
 
 struct mapping {
-	const unsigned char *data; // NULL: nothing is mapped here. find() in mapping.c says what it pairs with
+	const unsigned char *data; // NULL: nothing is mapped here. Atomic: see find() in mapping.c
 	size_t length;
 	volatile sig_atomic_t lost; // set by the handler for SIGBUS, in the thread that reads the mapping
-	int taken;		    // a thread uses this place in the table; mapping.c says what it pairs with
+	int taken;		    // a thread uses this place in the table. Atomic: see take() in mapping.c
 };
 
 // Installs the handler for SIGBUS, once. The handler passes faults outside of these mappings on to the previous

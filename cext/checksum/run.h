@@ -39,7 +39,7 @@ struct run {
 	struct rate_limiter sending, reading;
 };
 
-// Adds to a counter of the run's progress, which orders nothing.
+// Adds to a counter of the run's progress. No other memory access depends on it.
 #define COUNT(run, field, amount) __atomic_fetch_add(&(run)->progress->field, (amount), __ATOMIC_RELAXED)
 
 void run_open(struct run *run, const struct checksum_options *options, struct checksum_progress *progress,

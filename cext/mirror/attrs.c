@@ -306,7 +306,8 @@ static void after_xattr(struct mirror *fs, struct inode *inode, int fd, bool dro
 }
 
 // XFS and Btrfs take more attributes than a resync can list or carry. Refuse those, as ext4 does when it has no room.
-// The kernel locks the inode for a change of its attributes. 0 or -errno.
+// The kernel locks the inode for a change of its attributes, so none is added between counting and setting.
+// 0 or -errno.
 static int set_within_limits(int fd, const struct change *change)
 {
 	char names[XATTR_LIST_MAX];

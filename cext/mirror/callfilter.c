@@ -249,16 +249,17 @@ static void by_list(struct program *program, int call, int number, const uint32_
 	verdict(program, listed);
 }
 
-// A handle opens any file of the file system that a descriptor is on. So only the copy's descriptors may be used: the
-// receiver's folder and /usr are usually on the server's root file system. The process cannot put another file behind
-// the numbers of the copy's descriptors: it may not close them, and may not call dup2(), dup3() or close_range().
-static void limit_handles(struct program *program, const struct parts *copy)
+// A handle opens any file of the file system that a descriptor is on. So only the descriptors in `allowed`, which
+// are on the replicated directory, may be used: the receiver's folder and /usr are usually on the server's root file
+// system. The process cannot put another file behind the numbers of these descriptors: it may not close them, and may
+// not call dup2(), dup3() or close_range().
+static void limit_handles(struct program *program, const struct parts *allowed)
 {
 	uint32_t fds[1 + PARTS_MAX];
-	size_t count = (size_t)copy->count + 1;
+	size_t count = (size_t)allowed->count + 1;
 
 	for (size_t i = 0; i < count; i++)
-		fds[i] = (uint32_t)copy->of[i].fd;
+		fds[i] = (uint32_t)allowed->of[i].fd;
 	by_list(program, SYS_open_by_handle_at, 0, fds, count, ALLOWED);
 	by_list(program, SYS_close, 0, fds, count, REFUSED);
 }

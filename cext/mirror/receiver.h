@@ -53,10 +53,11 @@ struct receiver {
 	struct parts parts;
 	struct bound_inode **table;
 	int open_files, open_limit;
-	struct intake intake;	   // only the thread that reads the stream uses it
-	_Atomic uint64_t acked;	   // the primary was told that all up to this frame is applied; orders nothing
+	struct intake intake; // only the thread that reads the stream uses it
+	_Atomic uint64_t
+	    acked; // the primary was told that all up to this frame is applied; no other access depends on it
 	pthread_mutex_t send_lock; // acks come from several threads
-	atomic_uint acks_sent;	   // send_alive() stays quiet while this count rises; orders nothing
+	atomic_uint acks_sent;	   // send_alive() stays quiet while this count rises; no other access depends on it
 	pthread_t alive;
 	// For threads.c and syncs.c, guarded by threads_lock:
 	pthread_mutex_t threads_lock;
