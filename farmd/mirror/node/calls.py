@@ -87,7 +87,7 @@ class AgentCalls:
         here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
-            # `force` does not wait for programs. `lossless`: it still waits for a hanging disk.
+            # `force` does not wait for programs. With `lossless` the swap is still refused while the disk hangs.
             await self._carry_out("swap", {"force": force, "lossless": True})
 
     async def _carry_out(self, verb: str, body: Message) -> Message:
@@ -202,7 +202,7 @@ class AgentCalls:
                     raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
                 return Promote(Accept[word])
             case "demote" | "swap" | "stop":
-                # `force` means two things: do not wait for programs, and do not wait for a hanging disk.
+                # `force` means two things: do not wait for programs, and go on although the disk hangs.
                 # With `lossless`, which farmd's own orders set, it means only the first.
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)

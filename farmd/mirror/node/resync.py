@@ -166,8 +166,8 @@ class Resync:
                 return
             except LogWrong as error:
                 _log.warning("%s", error)
-                # The stream that was announced is closed unused. Let the target replace its receiving process, as for
-                # a new stream. Otherwise it takes that end for a failure of the comparison.
+                # The stream that `_from_log` announced was closed unused. Announce another, which is never opened: the
+                # target then expects the old one to end. Otherwise it takes that end for a failure of the comparison.
                 self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)

@@ -98,7 +98,7 @@ class SecondarySide:
         self._syncing: asyncio.Task[None] | None = None
         """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
-        """The core allows the primary to change this copy."""
+        """The core allows the primary to change this copy, and no snapshot is still being made."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if receiving has stopped, and syncing the received data has failed."""
         self._lacked_room = False

@@ -101,7 +101,8 @@ class StopServing:
 class StartReceiving:
     """Apply and acknowledge the data that the peer sends during this session, over its data connections.
 
-    A resync from the log begins with what this node's own activity log names.
+    A resync from the log begins with what this node's own activity log names. While a snapshot is still being made, the
+    agent refuses the data, and the primary tries again.
 
     `before` is the node's record from before the resync; None if the copy was not consistent. If receiving stops before
     the copy has changed, the event CopyIsIntact hands that record back to the core.

@@ -71,7 +71,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False
     if theirs.tally is not None and theirs.tally > record.tally:
-        # `tally` raises only equal tallies, and the target does not take a lower one. So this node catches up.
+        # The tallies rise only when they are equal, and the target never lowers its own. So this node takes the peer's.
         state.persist(tally=theirs.tally)
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED

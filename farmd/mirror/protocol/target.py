@@ -19,7 +19,7 @@ from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
 
 _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY, MirrorPhase.TARGET}
-"""The phases in which a node does not serve. Only from WAITING is a node known to become a target."""
+"""The phases in which a node obeys `BecomeTarget`. The simulator sees only WAITING; the others are a precaution."""
 
 
 def on_become_target(state: MirrorState, message: BecomeTarget) -> None:

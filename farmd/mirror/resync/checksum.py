@@ -67,7 +67,8 @@ class Options:
 
     But `ChecksumPass` needs `mode` at both ends: it chooses `memo` and `from_disk` by it.
 
-    - `memo`: file in which this end notes which files it found equal, outside of the tree. None: nothing is noted.
+    - `memo`: a file outside of the tree. The source notes there what it scanned, the target what it found or made
+      equal. None: nothing is noted.
     - `only`: compare nothing but these paths (see `recheck`). Not together with a memo.
     - `excluded`: leave these patterns out (`farmd.config.exclusions`). Both ends must have the same `excluded` and
       `only`.
