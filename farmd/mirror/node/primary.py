@@ -41,7 +41,7 @@ _LOOK_S = 1.0
 IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_IDLE_WAIT_S = 1.0
-"""As IDLE_WAIT_S, for an order with `force`. Programs may then still have files open, such as a person's shell."""
+"""As IDLE_WAIT_S, for an order with `force`. It is short, because a person's shell may never close its files."""
 
 
 class PrimarySide:

@@ -29,7 +29,7 @@ _TRIES_FOR_ROOM = 3
 which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""For a primary that is not in sync: the peer never had a generation that began for one of these causes.
+"""If a primary is not in sync and its newest generation began for one of these causes, the peer has never had it.
 
 Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
 """
@@ -185,7 +185,10 @@ def _peers_hanging_disk(agent: Agent) -> str:
 
 
 def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
-    """What happens next at a hanging disk, and what a person can do. It fits a module, too: that follows its mirror."""
+    """What happens next at a hanging disk, and what a person can do.
+
+    The advice also holds for a module's mirror: the module moves when its mirror hands over.
+    """
     peer, config = f"node {agent.config.other}", agent.config
     if agent.core.phase is not MirrorPhase.PRIMARY:
         return "This node serves no more, and can follow a primary or be promoted when that disk answers"
@@ -237,7 +240,8 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:
-        return f"; its last consistent state ({kept.generation}) is kept: promote --accept stale restores that state"
+        step = "if the primary is lost, promote --accept stale restores that state"
+        return f"; its last consistent state ({kept.generation}) is kept: {step}"
     if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this copy is still consistent"
     only_one = "; until that ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""

@@ -143,7 +143,10 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class MayForget:
-    """Both nodes have raised their tally: the activity log may forget what the DisksSynced with this number covered."""
+    """Both nodes have raised their tally: the activity log may forget what the DisksSynced with this number covered.
+
+    This only starts the work, and no event follows.
+    """
 
     session: int
     number: int

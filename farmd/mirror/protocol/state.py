@@ -178,7 +178,7 @@ class MirrorState:
     resign_order: Demote | Stop | None = None
     """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS
-    """When the primary resigns, even if an answer is missing."""
+    """When the primary resigns, even if the arbiter's answer is missing."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0

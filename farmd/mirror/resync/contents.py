@@ -40,7 +40,7 @@ class _Ask:
     st: os.stat_result
     ranges: list[Range]
     holes: list[Range]
-    whole: bool
+    may_make_anew: bool
 
 
 class FileSender:
@@ -79,13 +79,13 @@ class FileSender:
                 self._send_range(fd, offset, length)
             self._link.send(Op.END)
 
-    def send_differing(self, path: bytes, ranges: list[Range], *, whole: bool = True) -> None:
+    def send_differing(self, path: bytes, ranges: list[Range], *, may_make_anew: bool = True) -> None:
         """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
 
         Without ranges, only the size is compared. If it differs, the file counts as missing.
 
-        With `whole`, the target makes the file anew if it lacks it, or if its file has more names. The caller must then
-        give ranges that cover the file, and send its other names: the target checks neither. Without `whole`, the
+        With `may_make_anew`, the target makes the file anew if it lacks it, or if its file has more names. The caller must then
+        give ranges that cover the file, and send its other names: the target checks neither. Without `may_make_anew`, the
         target reports a file that it lacks, or that has another number of names, as missing.
 
         Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
@@ -95,8 +95,8 @@ class FileSender:
                 return
             for data, holes in ranges_of.layout(fd, ranges, _ASK_BYTES):
                 st = os.fstat(fd)
-                self._asks.append(_Ask(path, os.dup(fd), st, data, holes, whole))
-                self._link.send(Op.ASK, {"p": path.hex(), "n": st.st_nlink, "r": data, "whole": whole})
+                self._asks.append(_Ask(path, os.dup(fd), st, data, holes, may_make_anew))
+                self._link.send(Op.ASK, {"p": path.hex(), "n": st.st_nlink, "r": data, "whole": may_make_anew})
                 if len(self._asks) >= _ASKS:
                     self._use_answer()
 
@@ -112,7 +112,7 @@ class FileSender:
             if not (ask.ranges or ask.holes) and ask.st.st_size != size and ask.st.st_size:
                 self._missing_there(ask.path)
                 return
-            self._begin(ask.path, ask.fd, ask.st, whole=ask.whole)
+            self._begin(ask.path, ask.fd, ask.st, may_make_anew=ask.may_make_anew)
             for offset, length in ask.holes:
                 self._link.send(Op.ZERO, {"o": offset, "l": length})
             for (offset, length), each in zip(ask.ranges, digests, strict=True):
@@ -139,8 +139,14 @@ class FileSender:
             os.close(ask.fd)
         self._asks.clear()
 
-    def _begin(self, path: bytes, fd: int, st: os.stat_result, *, whole: bool = False) -> None:
-        meta = {"p": path.hex(), "n": st.st_nlink, "size": st.st_size, "a": attributes.read(fd, st), "whole": whole}
+    def _begin(self, path: bytes, fd: int, st: os.stat_result, *, may_make_anew: bool = False) -> None:
+        meta = {
+            "p": path.hex(),
+            "n": st.st_nlink,
+            "size": st.st_size,
+            "a": attributes.read(fd, st),
+            "whole": may_make_anew,
+        }
         self._link.send(Op.FILE, meta)
         self.sent.add(path)
 

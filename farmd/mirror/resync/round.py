@@ -217,7 +217,7 @@ class RoundSender:
             if stat.S_ISDIR(st.st_mode):
                 self._link.send(Op.FOLDER, {"p": child.hex(), "expected": True})
             elif stat.S_ISREG(st.st_mode) and st.st_size > SMALL_BYTES and st.st_nlink == 1:
-                self._files.send_differing(child, [], whole=False)
+                self._files.send_differing(child, [], may_make_anew=False)
             else:
                 self._send_path(child)
 
@@ -292,7 +292,7 @@ class RoundSender:
     def _send_contents(self, work: RoundWork) -> None:
         for path, ranges in sorted(work.files.items()):
             if path not in self._done and not excludes(self._excluded, path):
-                self._files.send_differing(path, ranges, whole=False)
+                self._files.send_differing(path, ranges, may_make_anew=False)
         by_file: dict[bytes, list[Extent]] = {}
         for extent in self._extents():
             if extent.kind in (ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.DATA):
@@ -320,11 +320,11 @@ class RoundSender:
             else:
                 self.left.unknown_names.add(extents[0].handle)
         elif any(extent.kind is ExtentKind.WHOLE for extent in extents):
-            self._files.send_differing(found.path, [(0, found.st.st_size)], whole=has_one_name)
+            self._files.send_differing(found.path, [(0, found.st.st_size)], may_make_anew=has_one_name)
         else:
             suspect = ranges_of.of_masks(self._batch.suspect, extents, found.st.st_size)
             self._files.send_ranges(
                 found.path, found.fd, ranges_of.of_masks(self._batch.fine, extents, found.st.st_size)
             )
             if suspect:
-                self._files.send_differing(found.path, suspect, whole=False)
+                self._files.send_differing(found.path, suspect, may_make_anew=False)
