@@ -104,7 +104,8 @@ static int go_up(int root, char path[PATH_BYTES])
 }
 
 // Deletes all below `path`. Goes down to a directory that holds no other, deletes it, and goes on in its parent. So it
-// needs no recursion and keeps no directories open. `path` is one name in `root`, so it leaves room for lift()'s names.
+// needs no recursion and keeps no directories open. `path` must be a single name in `root`. Then the path
+// at which lift() puts a directory always fits into PATH_BYTES.
 static int delete_tree(struct run *run, int root, const char *path, struct scratch *scratch)
 {
 	char at[PATH_BYTES];

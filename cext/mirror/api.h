@@ -29,7 +29,7 @@ enum mirror_event_kind {
 	MIRROR_EVENT_INODE,	      // attributes of `handle`
 	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB
 	MIRROR_EVENT_OVERFLOW,	      // events up to `number` were lost: anything may have changed
-	MIRROR_EVENT_CHECKPOINT,      // all that events up to number `offset` named is on both disks
+	MIRROR_EVENT_CHECKPOINT,      // the changes reported up to event number `offset` are on both disks
 	MIRROR_EVENT_WHOLE,	      // all of the file `handle`; dirty.c says when
 	MIRROR_EVENT_NAME,	      // the name `text` in the directory `handle`, and what is below
 	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again

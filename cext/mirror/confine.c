@@ -79,10 +79,10 @@ static int replace_with_copy(int fd)
 	return opened < 0 || dup3(opened, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
-// Unless `fd` is a pipe or a socket, makes it refer to `empty`. A regular file that was open for reading and writing
-// stays open in a mapping that allows no access: so the process still holds the agent's lock (flock). The process
-// cannot change the file, or unlock it for the agent. By munmap() it can give up only its own share of the lock.
-// A restarted agent waits for that lock, so it cannot use the directory while this process may still write there.
+// Makes `fd` refer to `empty`, unless it is a pipe or a socket. One inherited file carries the agent's lock (flock).
+// This process must go on holding it, so that a restarted agent waits until this process can no longer write to the
+// directory. A mapping holds the lock without a descriptor, so each regular file that was open for reading and writing
+// is mapped first, without access. The process can then neither change the file nor unlock it for the agent.
 static int give_up(int fd, int empty)
 {
 	struct statfs fs;

@@ -84,8 +84,8 @@ class FileSender:
 
         Without ranges, only the size is compared. If it differs, the file counts as missing.
 
-        With `may_make_anew`, the target makes the file anew if it lacks it, or if its file has more names. The caller must then
-        give ranges that cover the file, and send its other names: the target checks neither. Without `may_make_anew`, the
+        With `may_make_anew`, the target makes the file anew if it lacks it, or if its file has more names. The caller
+        must then give ranges that cover the file, and send its other names: the target checks neither. Without it, the
         target reports a file that it lacks, or that has another number of names, as missing.
 
         Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
