@@ -264,8 +264,9 @@ static void watch_peer(struct mirror *fs)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "one write or sync has taken the peer's disk too long");
-	else if (is_news && silent > limit * 2 / 5 &&
-		 silent > 700000000) // a peer with a slow disk is silent for 0.6 s at most (twice ALIVE_MS)
+	// A peer with a slow disk is silent for 0.6 s at most (twice ALIVE_MS). So with a limit below 1.5 s a slow disk
+	// may be reported as silence.
+	else if (is_news && silent > limit * 2 / 5)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");

@@ -205,7 +205,9 @@ def test_a_reload_is_noticed_by_no_health_check(balanced: Farm) -> None:
 def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
     """Node by node is not meant to work in between; each node on its own must end up clean."""
     path = balanced.lab.plan.home(balanced.lab.plan.host("node1")) / "farm.toml"
-    external = path.read_text()
+    external, plan = path.read_text(), balanced.lab.plan
+    flood = ["bridge", "link", "set", "dev", plan.host("node1").links[0].port, "flood", "on"]
+    netns.tool(netns.enter(plan.switch, flood), subject=plan.switch)  # `reload` tests the switch.
     path.write_text(external.replace('delivery = "external"', 'delivery = "flood"'))
     balanced.lab.api("node1").reload()
     balanced.wait("the filter is on", lambda: bool(balanced.status("node1")["filter"]))
