@@ -214,7 +214,7 @@ class DaemonBackend(ServerBackend):
         Only its module may weigh a group that one node serves alone: no other node could answer its clients.
         """
         named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
-        if shared := [one.index for one in named if one.index in shared_groups(self._config)]:
+        if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
             return shared
         cause = f"all clients of {listed([one.name for one in named])} go to one node, whatever the weights"
         raise Refused("weight", cause, "To move them, run `farmctl drain NODE` or `farmctl module swap MODULE`")

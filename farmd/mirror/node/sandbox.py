@@ -27,6 +27,7 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError, reason_and_file
+from farmd.base.handles import scoped
 from farmd.base.lineformat import Message, answer_line
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernelmounts import bind, remount
@@ -99,9 +100,8 @@ def _empty(folder: Path) -> None:
     libc.call("mount", b"farmd-trial", os.fsencode(folder), b"tmpfs", 0, b"mode=1777")
     for name, about in inside:
         (folder / name).mkdir()
-        made = os.open(folder / name, os.O_PATH)
-        give_owner_and_mode(made, about)
-        os.close(made)
+        with scoped(os.open(folder / name, os.O_PATH)) as made:
+            give_owner_and_mode(made, about)
 
 
 def _run(sandbox: Sandbox, script: Path) -> tuple[int, float]:
