@@ -151,7 +151,8 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
     """Whether an inode that the log names only seems to be gone, because the disk cannot read it.
 
     By handle the kernel says ESTALE in both cases. By name it tells them apart. So this asks for a file by the name
-    under which it was last seen. The log has no names of directories: if one seems gone, this opens all directories.
+    under which it was last seen. The log keeps no such name for the directory of a NAME or NAMES extent, or for a
+    file's directory. If one of those seems gone, this opens all directories.
     """
     files, folders = set[bytes](), set[bytes]()
     for extent in extents:

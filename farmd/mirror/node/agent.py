@@ -275,8 +275,8 @@ class Agent:
     def _delay_claim(self, _: Message) -> None:
         """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
 
-        Otherwise: 1. only the link between the servers breaks; 2. this node goes on alone, though no client reaches it;
-        3. the peer, which has the clients, is denied the register and cannot serve.
+        Otherwise: 1. the farm gives the clients to the peer, which disconnects; 2. this node goes on alone, though no
+        client reaches it; 3. the peer, which has the clients, is denied the register and cannot serve.
         """
         self._may_go_on.clear()
         asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self._may_go_on.set)

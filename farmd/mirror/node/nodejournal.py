@@ -34,7 +34,7 @@ The agent makes it in four cases:
 - during a repair, because no log names half-repaired files;
 - at its start, if the backing directory was not covered, so that programs could write there;
 - while it waits for the data path to write "everything" into the journal;
-- while a killed data path still waits for the disk, and may write the journal once more.
+- in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
 """
 UNTRUSTED = "receiver/untrusted"
 """This file says that the copy's disk has failed a read or a write.

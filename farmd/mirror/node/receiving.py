@@ -3,8 +3,8 @@
 
 Orders:
 
-- `confine`: from now on paths lead the process only to the copy and its own folder. The order may carry a pipe, which
-  becomes the process's standard output and error.
+- `confine`: the process enters its cage (`datapath.confine`). It then sees little but the copy, its own folder, the
+  keys, Python and the libraries. The order may carry a pipe, which becomes the process's standard output and error.
 - `names`: paths that the next pass compares.
 - `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. The order carries a file with what this node's own log

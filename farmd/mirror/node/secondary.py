@@ -6,6 +6,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
     from the primary   announce   what the connection with this `token` is for: `kind`, and what that needs
                        names      `paths` that the comparison with this `token` looks at
                        pace       how fast the comparison may read: `read_bytes_s`
+                       verified   what the last verify has found (`lastverify`)
     to the primary     progress   counters of the work with this `token`
                        found      some of its `findings`
                        answer     it has ended, or failed with an `error`

@@ -6,8 +6,8 @@ Then it resigns. If the peer is lost during a swap, the order is refused, and no
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
 `stop` without `force`. Two kinds of order wait here instead: one from before the hang, and the `Stop` that a signal
-causes. With `force`, or when the hang has lasted for three minutes
-(`hangingdisk.HANDOVER_PEER_TIMEOUTS`), the primary steps down instead. The copies are then as after a crash.
+causes. With `force`, or when the hang has lasted for `hangingdisk.HANDOVER_PEER_TIMEOUTS` times `peer_timeout_s` (three
+minutes by default), the primary steps down instead. The copies are then as after a crash.
 """
 
 from __future__ import annotations
