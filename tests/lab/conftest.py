@@ -22,8 +22,9 @@ _numbers = itertools.count()
 
 
 def lab_name() -> str:
-    """A name that no other lab on this machine has."""
-    return f"t{os.getpid() % 10**5}x{next(_numbers) % 10}"
+    """A name that no other lab on this machine has. Names are short, so they recur; a module's lab may still stand."""
+    names = (f"t{os.getpid() % 10**5}x{next(_numbers) % 10}" for _ in range(10))
+    return next(name for name in names if not LabPlan(name=name).directory.exists())
 
 
 def _maker() -> Iterator[MakeFarm]:

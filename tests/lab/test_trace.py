@@ -58,9 +58,10 @@ class Trace:
 def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = ()) -> Iterator[list[Trace]]:
     """Traces that have begun; at the end of the block they have run their time and every event is read."""
     started = []
+    seconds = SECONDS * len(nodes)  # On a busy machine, one trace may be compiled long after another has begun.
     for node in nodes:
         config = farm.lab.plan.home(farm.lab.plan.host(node)) / "farm.toml"
-        argv = [sys.executable, "-m", "farmd.cli", "trace", "--json", "--config", str(config), "--for", str(SECONDS)]
+        argv = [sys.executable, "-m", "farmd.cli", "trace", "--json", "--config", str(config), "--for", str(seconds)]
         command = farm.lab.command(node, [*argv, *(option.format(node=node) for option in options)])
         started.append(Trace(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)))
     try:
