@@ -216,7 +216,7 @@ static void serve(void *context, void *item, struct scratch *scratch)
 	struct source *source = context;
 	struct request *request = item;
 
-	__atomic_fetch_sub(&source->requests, 1, __ATOMIC_ACQ_REL);
+	__atomic_fetch_sub(&source->requests, 1, __ATOMIC_RELAXED);
 	if (!run_stopping(&source->run)) {
 		if (request->type == FRAME_LIST)
 			serve_list(source, request, scratch);
@@ -271,7 +271,7 @@ static int accept_request(struct source *source, struct frame *frame)
 
 	if (!request)
 		return run_fail(&source->run, ENOMEM, "out of memory");
-	if (__atomic_add_fetch(&source->requests, 1, __ATOMIC_ACQ_REL) > 2 * WINDOW ||
+	if (__atomic_add_fetch(&source->requests, 1, __ATOMIC_RELAXED) > 2 * WINDOW ||
 	    take_request(source, frame, request)) {
 		free(request->digests);
 		free(request);

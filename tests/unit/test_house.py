@@ -82,6 +82,12 @@ UNCALLED = {
 
 ONLY_IN = {"tomllib": "farmd/config/tomltext.py", "uvicorn": "farmd/base/httpd.py"}
 """Libraries that only one module may import: there is one reader of configuration, and one HTTP server."""
+ONLY_CALLED_IN = {
+    "CDLL(": "farmd/base/libc.py",
+    "SSLContext(": "farmd/base/tls.py",
+    ".isoformat(": "farmd/base/clock.py",
+}
+"""The same for calls: there is one way to libc, one set of TLS settings, and one way to write a moment."""
 
 TABLE = "TRANSITIONS"
 """How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
@@ -122,6 +128,7 @@ FORBIDDEN = {
     "unfinished work": re.compile(r"\b(TO" r"DO|FIX" r"ME|XXX|HACK)\b"),
     "a path of one machine": re.compile(r"(?<![\w.])/(work|root|home/\w+)/"),
     "the host of a package index": re.compile(r"\b(pypi\.org|pythonhosted|index-url)\b"),
+    "a text that is not in the repository": re.compile(r"\b(DESIGN(\.md| \d)|design text)\b|\.\./shared/"),
     "a test that is switched off": re.compile(r"pytest\.(skip|importorskip|xfail|mark\.(skip|skipif|xfail))\b"),
 }
 
@@ -355,6 +362,13 @@ def test_kernel_code_may_be_loaded() -> None:
     expected = "// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)"
 
     assert [_shown(path) for path in sources if not path.read_text().startswith(expected)] == []
+
+
+@pytest.mark.parametrize("call", ONLY_CALLED_IN)
+def test_only_one_module_calls(call: str) -> None:
+    callers = [str(_shown(path)) for path in (ROOT / "farmd").rglob("*.py") if call in path.read_text()]
+
+    assert callers == [ONLY_CALLED_IN[call]]
 
 
 @pytest.mark.parametrize("what", FORBIDDEN)
