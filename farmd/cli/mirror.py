@@ -125,7 +125,8 @@ def start(session: Session, name: NameArgument) -> None:
     """Run this node's part of the mirror from now on.
 
     It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
-    `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails while both are in sync.
+    `farmctl mirror promote` here, or `swap` on the other node, or when the primary's disk fails or hangs while both
+    are in sync.
     """
     _order(session, name, "start", {})
 
@@ -173,7 +174,9 @@ def status(
     name: Annotated[
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
-    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync or has a bad disk")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has a bad disk, or its copies differ")
+    ] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""
     client = _client(session)
@@ -193,7 +196,8 @@ def status(
         causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
         raise Unhealthy("mirror", f"not in sync: {causes}", "See `farmctl mirror status` on both nodes")
     if check and (troubled := [each["name"] for each in found if each.get("has_disk_trouble")]):
-        raise Unhealthy("mirror", f"trouble with the disk of {', '.join(troubled)}", "See the line `trouble` above")
+        cause = f"{', '.join(troubled)}: a disk has trouble, or `verify` has found differences"
+        raise Unhealthy("mirror", cause, "See the line `trouble` above")
 
 
 @verb()
@@ -308,7 +312,8 @@ def verify(
     result = _compare(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
-        cause = f"{result['differences']} files differ, {errors} could not be compared"
+        differ = "1 file differs" if result["differences"] == 1 else f"{result['differences']} files differ"
+        cause = f"{differ}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             step = (
                 f"Do not resync: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
@@ -316,8 +321,8 @@ def verify(
             )
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
         step = (
-            "farmd cannot know which copy is right: look at both. Run it with --repair, or `farmctl mirror resync`, "
-            "to overwrite the secondary's. If the secondary's is right, `swap` first"
+            "farmd cannot know which copy is right: look at both. To overwrite the secondary's, run "
+            f"`farmctl mirror verify {name} --repair`. If the secondary's is right, `swap` first"
         )
         if result["counters"]["errors"]:
             step = (

@@ -21,9 +21,7 @@ def delivery() -> Finding:
 def fence(is_in_place: bool, running: bool) -> Finding:
     """A node with a database needs the kernel's fence."""
     if is_in_place:
-        return ok(
-            "fence", "without a lease the kernel lets nothing of a database's services leave by the farm's interfaces"
-        )
+        return ok("fence", "in place: if this node loses its lease, the kernel drops what its databases send")
     if not running:
         return ok("fence", "the kernel has no fence yet; farmd loads it when it starts")
     if os.geteuid() != 0:

@@ -87,7 +87,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
     driver = facts.interface.driver or kind or "an unknown driver"
     native = _is_native(facts, wanted)
     if kind == "bond" and not native:
-        return ok("attach-mode", f"{facts.name}: generic, as in native mode a bond passes the filter to its NICs")
+        return ok("attach-mode", f"{facts.name}: generic, because a bond would pass a native filter to its NICs")
     if kind == "veth" and directed:
         how = (
             "native, because farm.toml says so"
