@@ -93,8 +93,9 @@ class LoopingScript:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_LOOK_S):
                     return await processes.end_of(pid)
-            if any(processes.state_of(pid) == "T" for pid in self._group.processes()):
-                self._group.end()  # It looks at nothing any more; the next one does.
+            with suppress(OSError):  # The next round looks again.
+                if any(processes.state_of(pid) == "T" for pid in self._group.processes()):
+                    self._group.end()  # It looks at nothing any more; the next one does.
             self._bear_silence()
 
     def _bear_silence(self) -> None:

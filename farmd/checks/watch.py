@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import random
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
 from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.model.resources import ResourceState
@@ -33,9 +33,6 @@ _TRIES = 5
 _CERTAIN_S = 0.5
 """What gave no good answer in so much time in which farmd did not stand still is not well. Else an application that
 hangs would keep its clients for all these looks on a busy server, where farmd always stands still for a part."""
-_LACKS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
-_NO_THREAD = "can't start new thread"
-"""Python has no error class and no number for this."""
 _LACK_S = 1.0
 """Between two looks while farmd itself lacks descriptors, memory or processes."""
 _LOOKS = 40
@@ -169,7 +166,7 @@ class CheckWatch:
             except TimeoutError:
                 return False, f"{self._subject} gave no answer within {self._pace.timeout_s:g} s", False
             except Exception as error:  # A check that breaks is a failed check, never the end of checking.
-                if not _lacks(error):
+                if not is_lack(error):
                     said = isinstance(error, CheckFailed)
                     text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
                     return False, text, isinstance(error, ComingBack)
@@ -198,12 +195,3 @@ class LookPace:
     fall: int
     first_s: float = 0.0
     """How long the first good look may take: what has just been started is not well at once."""
-
-
-def _lacks(error: BaseException | None) -> bool:
-    """Whether farmd had no descriptor, memory or process to look with. That says nothing about the application."""
-    if isinstance(error, OSError) and error.errno in _LACKS:
-        return True
-    if isinstance(error, RuntimeError) and str(error) == _NO_THREAD:
-        return True
-    return error is not None and _lacks(error.__context__)

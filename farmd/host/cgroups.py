@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
+from farmd.base.lack import may_be_gone
 
 _FOLDER = "farmd"
 _END_S = 5.0
@@ -31,6 +32,16 @@ def mount() -> Path:
 def group_of(pid: int | str) -> str:
     """The control group that a process is in, from where cgroup v2 is mounted. Raises OSError."""
     return Path(f"/proc/{pid}/cgroup").read_text().splitlines()[-1].partition("::")[2]
+
+
+def processes_in(folder: Path) -> list[int]:
+    """The processes in the control group at `folder` and those below it. Raises OSError for a lack."""
+    found: list[int] = []
+    with may_be_gone():  # Groups end at any time.
+        for below in filter(Path.is_dir, folder.iterdir()):
+            found += processes_in(below)
+        found += map(int, (folder / "cgroup.procs").read_text().split())
+    return found
 
 
 class ControlGroup:
@@ -59,12 +70,8 @@ class ControlGroup:
         return ["/bin/sh", "-c", f"echo 0 > {entry} && exec {shlex.join(argv)}"]
 
     def processes(self) -> list[int]:
-        """The processes in the group and those below it; none if there is no such group."""
-        found: list[int] = []
-        for listing in self.path.rglob("cgroup.procs"):
-            with suppress(OSError):  # Groups end at any time.
-                found += map(int, listing.read_text().split())
-        return found
+        """The processes in the group and those below it; none if there is no such group. Raises OSError for a lack."""
+        return processes_in(self.path)
 
     def end(self) -> None:
         """Kill all processes, also in groups below it, without waiting for their end."""
@@ -73,17 +80,23 @@ class ControlGroup:
 
     async def kill(self) -> int:
         """Kill all processes and wait for their end. Returns how many there were. Raises KernelError."""
-        found = len(self.processes())
-        if not found:
-            return 0
-        deadline = time.monotonic() + _END_S
-        self.end()
-        while self.processes():
-            if time.monotonic() > deadline:
-                pids = ", ".join(map(str, self.processes()))
-                raise KernelError(f"processes {pids}", "they do not end", "They hang in the kernel: look at `dmesg`")
+        found, deadline = 0, time.monotonic() + _END_S
+        while True:
+            try:
+                if not (left := self.processes()):
+                    return found
+            except OSError as error:
+                if time.monotonic() > deadline:
+                    cause = f"its processes cannot be listed: {reason(error)}"
+                    raise KernelError(f"cgroup {self.path}", cause, "See the limits of farmd") from error
+            else:
+                if time.monotonic() > deadline:
+                    pids = ", ".join(map(str, left))
+                    step = "They hang in the kernel: look at `dmesg`"
+                    raise KernelError(f"processes {pids}", "they do not end", step)
+                found = found or len(left)
+            self.end()  # Each time: a lack may have foiled the last one.
             await asyncio.sleep(_POLL_S)
-        return found
 
     def remove(self) -> None:
         """Remove the group and those below it, if they are empty."""

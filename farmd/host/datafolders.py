@@ -25,17 +25,17 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
 from farmd.base.handles import scoped
+from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
 from farmd.base.walk import names_below
 from farmd.host import command, systemd
-from farmd.host.cgroups import group_of, mount
+from farmd.host.cgroups import group_of, mount, processes_in
 
 _CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/agent")
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
@@ -132,7 +132,7 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
     written = [entry.stat().st_mtime_ns // 1000 for one in real for entry in os.scandir(one) if entry.is_file()]
     places = []
     for link in Path("/proc").glob("[0-9]*/cwd"):
-        with suppress(OSError):
+        with may_be_gone():
             places.append(Path(os.readlink(link)))
     is_used = any(place.is_relative_to(one) for place in places for one in real)
     return min((one for one in written if one % 1_000_000), default=0), is_used
@@ -140,12 +140,12 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
 
 def _links(folder: str) -> Iterator[str]:
     """The symbolic links in `folder` and one level below it."""
-    with suppress(OSError):
+    with may_be_gone():
         for entry in list(os.scandir(folder)):
             if entry.is_symlink():
                 yield entry.path
             elif entry.is_dir():
-                with suppress(OSError):
+                with may_be_gone():
                     yield from (inner.path for inner in os.scandir(entry.path) if inner.is_symlink())
 
 
@@ -166,18 +166,17 @@ def _is_elsewhere(folder: Path) -> bool:
     return next(kinds[one] for one in (folder, *folder.parents) if one in kinds) in _NETWORK
 
 
-def _processes(pid: int) -> list[str]:
+def _processes(pid: int) -> list[int]:
     """All processes of the service that `pid` belongs to."""
-    group = mount() / group_of(pid).strip("/")
-    return [one for file in group.rglob("cgroup.procs") for one in file.read_text().split()]
+    return processes_in(mount() / group_of(pid).strip("/"))
 
 
-def _written(processes: Iterable[str]) -> Iterator[str]:
+def _written(processes: Iterable[int]) -> Iterator[str]:
     """Files that `processes` have open for writing. Files opened for appending are taken for logs and left out."""
     for pid in processes:
-        with suppress(OSError):
+        with may_be_gone():
             for file in os.listdir(f"/proc/{pid}/fd"):
-                with suppress(OSError):
+                with may_be_gone():
                     link = f"/proc/{pid}/fd/{file}"
                     flags = int(Path(f"/proc/{pid}/fdinfo/{file}").read_text().split()[3], 8)
                     path, about = os.readlink(link), os.stat(link)

@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any
 
 from farmd.host.addresses import places
+from farmd.host.linkioctl import number_of
 from farmd.host.netlink import GONE, attempt, talk
 from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
 
@@ -113,7 +114,7 @@ def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> 
         mine = [address for address, names in there if name in names and not address.is_link_local]
         if mine:
             source = next((address for address in way.own if address in mine), mine[0])
-            index = socket.if_nametoindex(name)
+            index = number_of(name)
             for vip in vips:
                 route.route("replace", dst=vip, oif=index, prefsrc=str(source), table=_TABLE)
                 if way.mac is not None:

@@ -8,6 +8,9 @@ import fcntl
 import socket
 import struct
 
+from farmd.base.lack import is_lack
+from farmd.host.netlink import refused
+
 _SIOCETHTOOL = 0x8946
 _GET_DRIVER = 3
 _DRIVER = struct.Struct("=I32s32s32s32s32s12sIIIII")
@@ -23,10 +26,12 @@ _OLD_NAMES = {"rx-lro": "large-receive-offload"}
 
 
 def driver_of(interface: str) -> str:
-    """The name of the kernel driver; "" if the interface does not say."""
+    """The name of the kernel driver; "" if the interface does not say. Raises KernelError for a lack."""
     try:
         raw = _ask(interface, _DRIVER.pack(_GET_DRIVER, *[b""] * 6, *[0] * 5))
-    except OSError:
+    except OSError as error:
+        if is_lack(error):
+            raise refused(f"interface {interface}", error.errno or 0) from error
         return ""
     name: bytes = _DRIVER.unpack(raw)[1]
     return name.rstrip(b"\0").decode(errors="replace")

@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.errors import KernelError
+from farmd.base.lack import is_lack
 from farmd.host import neighbour
 from farmd.host.addresses import interface_of
 from farmd.model.interfaces import InterfaceFacts
@@ -35,7 +37,7 @@ async def reachable(
     `source`: this node's address, which goes into the question if it has the gateway's IP version. The result is False
     if this host lacks that address, or if the interface is down or gone. `shared_mac`: a MAC address that switches
     flood. Every second question asks for the answer there, so it arrives even if another host has stolen our own MAC.
-    Raises KernelError if raw sockets are refused.
+    Raises KernelError if raw sockets are refused, and OSError for a lack.
     """
     questions, answers, protocol = _questions(gateway, interface, source, shared_mac)
     try:
@@ -43,12 +45,15 @@ async def reachable(
             if source is not None and not interface_of(source):
                 return False
             link.bind((interface.name, protocol))
-            return await _ask(link, questions, answers, timeout_s)
+            with suppress(OSError):  # ENOBUFS here is no lack of ours: the interface drops the frame.
+                return await _ask(link, questions, answers, timeout_s)
     except PermissionError as error:
         step = "Run as root, or with CAP_NET_RAW."
         raise KernelError(f"gateway {gateway}", "this process may not open raw sockets", step) from error
-    except OSError:
-        return False
+    except OSError as error:
+        if is_lack(error):
+            raise
+    return False
 
 
 def _questions(

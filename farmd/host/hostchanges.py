@@ -14,6 +14,7 @@ from pathlib import Path
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import KernelError, reason
+from farmd.base.lack import is_lack
 
 FILE = "net.json"
 
@@ -33,7 +34,7 @@ class HostChanges:
 
 
 def load(folder: Path) -> HostChanges:
-    """The record in `folder`; an empty one if there is none, or none that can be read as a record."""
+    """The record in `folder`; an empty one if there is none, or it is damaged. Raises KernelError for a lack."""
     try:
         data = json.loads((folder / FILE).read_text())
         return HostChanges(
@@ -42,7 +43,10 @@ def load(folder: Path) -> HostChanges:
             macs=[(str(interface), str(mac)) for interface, mac in data["macs"]],
             promiscuous=[str(interface) for interface in data["promiscuous"]],
         )
-    except (OSError, ValueError, TypeError, KeyError, AttributeError):
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        if is_lack(error):  # An empty record would be saved over the true one.
+            cause = f"it cannot be read: {reason(error)}"
+            raise KernelError(str(folder / FILE), cause, "See the limits of farmd") from error
         return HostChanges()
 
 

@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
+import os
 import socket
 import struct
 
@@ -25,6 +27,14 @@ def index_of(name: str, ask: socket.socket) -> int:
         return 0
     index: int = _INDEX.unpack(answer)[1]
     return index
+
+
+def number_of(name: str) -> int:
+    """`index_of` for a caller without a socket. Raises OSError: ENODEV if the interface is not there, or a lack."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+        if index := index_of(name, ask):
+            return index
+    raise OSError(errno.ENODEV, os.strerror(errno.ENODEV))
 
 
 def mac_of(name: str, ask: socket.socket) -> bytes:

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 
 _FRESH_S = 0.1
 """Checks that run within this time share one reading of /proc."""
+_AGAIN_S = 5.0
+"""`any_end` never returns if it got no descriptor, so `end_of` calls it anew after this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +76,10 @@ def up_since_ms() -> int:
 
 async def end_of(pid: int) -> None:
     """Returns when the process has ended; at once if there is none."""
-    await any_end([pid])
+    while True:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_AGAIN_S):
+                return await any_end([pid])
 
 
 async def any_end(pids: Sequence[int]) -> None:

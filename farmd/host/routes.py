@@ -8,6 +8,7 @@ import socket
 import struct
 from enum import Enum, auto
 
+from farmd.base.lack import is_lack
 from farmd.host.dumps import REQUEST, attributes, dump
 from farmd.model.rules import Address
 
@@ -18,7 +19,6 @@ _DESTINATION, _SOURCE = 1, 2
 _BY_ROUTER = {5, 9, 18, 30}
 """RTA_GATEWAY, RTA_MULTIPATH, RTA_VIA, RTA_NH_ID."""
 _UNICAST, _LOCAL = 1, 2
-_CANNOT_ASK = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
@@ -44,7 +44,7 @@ def way(destination: Address, source: Address | None = None) -> KernelWay:
     try:
         (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
     except OSError as error:
-        if error.errno in _CANNOT_ASK:
+        if is_lack(error):
             raise
         return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
     return _way_of(*answer)

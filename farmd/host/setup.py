@@ -38,7 +38,7 @@ from farmd.base.errors import KernelError
 from farmd.config.farmconfig import FarmConfig
 from farmd.host.addresses import places
 from farmd.host.hostchanges import FILE, HostChanges, discard, load, save
-from farmd.host.linkioctl import NO_ARP
+from farmd.host.linkioctl import NO_ARP, number_of
 from farmd.host.netlink import GONE, attempt, talk
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
@@ -128,9 +128,7 @@ def renew(config: FarmConfig, vip: Address) -> list[str]:
 
 def switch_arp_on(name: str) -> list[str]:
     """Undo `ip link set NAME arp off`. Raises KernelError."""
-    talk(
-        f"interface {name}", lambda route: route.link("set", index=socket.if_nametoindex(name), flags=0, change=NO_ARP)
-    )
+    talk(f"interface {name}", lambda route: route.link("set", index=number_of(name), flags=0, change=NO_ARP))
     return [f"ARP was switched off on {name}"]
 
 

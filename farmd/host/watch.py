@@ -10,10 +10,10 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
+from farmd.base.lack import may_be_gone
 from farmd.base.phrases import listed
 from farmd.host.addresses import places
 from farmd.host.dumps import REQUEST, attributes, dump
@@ -61,7 +61,7 @@ def look(
     own: Sequence[Address] = (),
     others: Mapping[Address, str] = MappingProxyType({}),
 ) -> HostPicture:
-    """This network namespace now. Raises KernelError.
+    """This network namespace now. Raises KernelError; OSError for a lack.
 
     `own`: the addresses at which others know this server. `others`: those of the other members, with their names.
     """
@@ -85,7 +85,7 @@ def look(
 
 def _bridge_of(index: int) -> str:
     """The bridge of which this interface is a port; "" if there is none, or if the interface is gone."""
-    with suppress(OSError):
+    with may_be_gone():
         for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(index), REQUEST):
             link = {kind: (begin, until) for kind, begin, until in attributes(data, start + _LINK.size, end)}
             info = {kind: data[begin:until] for kind, begin, until in attributes(data, *link.get(_INFO, (0, 0)))}

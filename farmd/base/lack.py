@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells a lack of descriptors, memory or processes from other errors. A lack says nothing about what was looked at."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_LACKS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN})
+_NO_THREAD = "can't start new thread"
+"""Python has no error class and no number for this."""
+
+
+def is_lack(error: BaseException | None) -> bool:
+    """Whether `error`, or an error that led to it, is a lack."""
+    if isinstance(error, OSError) and error.errno in _LACKS:
+        return True
+    if isinstance(error, RuntimeError) and str(error) == _NO_THREAD:
+        return True
+    return error is not None and is_lack(error.__context__)
+
+
+@contextmanager
+def may_be_gone() -> Iterator[None]:
+    """As `suppress(OSError)`, for a look at something that may not be there. A lack is raised."""
+    try:
+        yield
+    except OSError as error:
+        if is_lack(error):
+            raise
