@@ -90,7 +90,8 @@ class LightModule:
         self._keeper.note_standby()
         self._leave_will(self._keeper.last_will())
         machine = self._keeper.machine
-        able = machine.wanted and not machine.waits_for
+        steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
+        able = machine.wanted and not machine.waits_for and not steps_back
         if (seen.me in seen.able) is not able:
             await self._engine.ask("hinder", group=self._group, there=not able)
         if seen.has_lease:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
+from farmd.base.lack import is_lack
 from farmd.config import modulestore
 from farmd.config.module import ModuleConfig, ModuleMode
 from farmd.config.modulefolder import load_any
@@ -41,22 +42,24 @@ class ApplicationRunner:
         """Run all steps of `row`; what went wrong with one that had to succeed, or "".
 
         `only` are the services that a restart is about; none: all. `ill`: the application does not do its work. A start
-        ends at its first failure, a stop goes on: what is left to stop should stop.
+        ends at its first failure, a stop goes on: what is left to stop should stop. If farmd lacks a process, a
+        descriptor or memory for a start, that error is raised.
         """
         guard_s = self._config.guard.script_s
         writes = self._config.mode is ModuleMode.MIRROR
         stop_s = min(guard_s, _ILL_S) if ill and not writes else guard_s
-        starting = row.target in RUNNING
         failure = ""
         for call in row.scripts:
             try:
                 trouble = await self._step(call, row, only, stop_s, may_hang=ill and writes)
             except FarmError as error:
+                if _is_start(call, row) and is_lack(error):
+                    raise
                 trouble = _words(error)
             if not trouble:
                 continue
             self._tell("module.script_failed", trouble, trouble)
-            if starting and call.name.startswith(("start_", "transition")) and self._config.strict_scripts:
+            if _is_start(call, row) and self._config.strict_scripts:
                 failure = trouble
                 break
         return failure
@@ -147,10 +150,10 @@ class ApplicationRunner:
         arguments += ["-Services", ",".join(only)] if only else []
         try:
             return (await self._scripts.run(call.name, arguments, self._config.guard.script_s)).trouble
-        except FarmError as error:  # What the script should have stopped is ended without it.
-            return _words(error)
-        except OSError as error:
-            return f"{call.name} cannot be run: {reason(error)}"
+        except (FarmError, OSError, RuntimeError) as error:  # What the script should have stopped is ended without it.
+            if _is_start(call, row) and is_lack(error):
+                raise
+            return _words(error) if isinstance(error, FarmError) else f"{call.name} cannot be run: {reason(error)}"
 
 
 async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
@@ -160,6 +163,10 @@ async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Itera
         with suppress(FarmError):  # It has no earlier version.
             for unit in _with_settings(load_any(modulestore.earlier(farm_toml, name))) - needed:
                 await systemd.end_override(unit)
+
+
+def _is_start(call: ScriptCall, row: Transition) -> bool:
+    return row.target in RUNNING and call.name.startswith(("start_", "transition"))
 
 
 def _with_settings(config: ModuleConfig) -> set[str]:

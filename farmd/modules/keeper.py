@@ -18,6 +18,7 @@ from pathlib import Path
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, Refused
+from farmd.base.lack import is_lack
 from farmd.base.patience import PatientWriter
 from farmd.base.waiting import is_set_within
 from farmd.config.module import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
@@ -318,13 +319,14 @@ class ModuleKeeper:
                 await self._application.abandon()
         await asyncio.sleep(rest_s)
         try:
-            failure = await self._application.carry_out(transition, only, ill=ill)
+            failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
-            failure = f"farmd could not carry out its scripts: {type(error).__name__}: {error}"
+            failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.tell("module.failed", failure, failure)
-        self._started = True
-        self.since = utc_text()
-        commands = self.machine.finished(failure, time.monotonic())
+        if lacks and transition.target in RUNNING:
+            self.hand_over()  # This node never gives up for a lack, so the other node would never get its turn.
+        self._started, self.since = True, utc_text()
+        commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
             self._told_state = self.state
             self._outside.tell("module.state", f"is {self.state}", "", {"runs": self.machine.serves})

@@ -209,7 +209,9 @@ class ModuleMachine:
             return []
         if at_once:
             self.loops.reset()
-        self.allowed, self.rests_for, self._in_vain = allowed, "", 0
+        self.allowed, self._in_vain = allowed, 0
+        if allowed or self._running_state is not ModuleState.ALONE:  # Mode light: the rest gives another node its turn.
+            self.rests_for = ""
         return self._advance()
 
     def start(self) -> list[ModuleCommand]:
@@ -295,8 +297,11 @@ class ModuleMachine:
             return self.fail(ModuleAction.WAIT, waits_for, now_s)
         return self._advance()
 
-    def finished(self, failure: str, now_s: float) -> list[ModuleCommand]:
-        """The scripts have ended; `failure` says what went wrong with one that had to succeed, or is ""."""
+    def finished(self, failure: str, now_s: float, *, is_lack: bool = False) -> list[ModuleCommand]:
+        """The scripts have ended; `failure` says what went wrong with one that had to succeed, or is "".
+
+        `is_lack`: farmd had no process, descriptor or memory to run it. That does not count against the application.
+        """
         row = self.busy
         if row is None:
             return []
@@ -305,8 +310,18 @@ class ModuleMachine:
         self.readiness = Readiness.READY if row.target in RUNNING else Readiness.NOT_READY
         if failure and row.target in RUNNING and self.wanted:
             self.readiness = Readiness.NOT_READY
+            if is_lack and self.allowed:
+                return self._wait_out(failure)
             return self.fail(ModuleAction.STOPSTART, failure, now_s, starts=True)
         return self._advance()
+
+    def _wait_out(self, lack: str) -> list[ModuleCommand]:
+        """Stop what has begun, and start again after a pause that grows."""
+        self._in_vain = min(self._in_vain + 1, 10)
+        self.rests_for = f"it is tried again and again: {lack}"
+        self._take(ModuleAction.STOPSTART)
+        report = Report("module.stopstart", f"{_VERBS[ModuleAction.STOPSTART]}: {lack}", lack)
+        return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
     def _forgive(self) -> None:
         """A person gave an order: what went wrong before does not count any more."""

@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -36,8 +38,9 @@ from farmd.modules.keeper import ModuleKeeper
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
-from farmd.modules.scripts import ScriptRunner
+from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from tests.unit import farms
+from tests.unit.test_daemon_engine import until
 
 
 class Units:
@@ -490,6 +493,33 @@ def test_the_fence_knows_farmd_and_when_a_database_starts(
         keeper.allow(False, at_once=False)
         assert keeper.machine.runs
         assert not (await fence.programs()).starting, "it runs on beside the other node's database"
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("error", "gives_up"),
+    [(OSError(errno.EAGAIN, "fork"), False), (OSError(errno.EMFILE, "pipe"), False), (OSError(errno.EIO, "I/O"), True)],
+)
+def test_starts_that_a_lack_prevents_do_not_count(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: OSError, gives_up: bool
+) -> None:
+    Units(monkeypatch)
+    (tmp_path / "web" / "bin").mkdir()
+    (tmp_path / "web" / "bin" / "start_both").touch(0o755)
+    run = AsyncMock(side_effect=[*[error] * 8, ScriptEnd("start_both", 0, 0.0, tmp_path)])
+    monkeypatch.setattr(ScriptRunner, "run", run)
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
+
+    async def story() -> None:
+        keeper = make('services = ["nginx"]')
+        keeper.hand_over = hand_over = MagicMock(return_value=False)
+        await keeper.begin()
+        assert await until(lambda: keeper.machine.gave_up or keeper.machine.serves)
+        assert keeper.machine.gave_up is gives_up
+        assert keeper.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
+        assert hand_over.called is not gives_up
         await end(keeper)
 
     asyncio.run(story())

@@ -139,6 +139,22 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     assert job.look() == set()
 
 
+def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_rest_is_over() -> None:
+    job = Job()
+    job.machine.start()
+    job.machine.finished("", 0.0)
+    job.look()
+    job.machine.finished("no process", 0.0, is_lack=True)
+    for _ in range(4):
+        job.look()
+        assert job.hinders
+        job.machine.finished("", 0.0)
+    assert not job.machine.allowed
+    job.machine.rested()
+    job.look()
+    assert not job.hinders
+
+
 def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: Path) -> None:
     job = Job(tmp_path)
     job.machine.start()
