@@ -96,6 +96,10 @@ def test_a_node_that_becomes_a_witness_gives_up_its_vips_and_its_filter(make_far
     farm.wait_serving(["node1", "node2"], seconds=PATIENCE_S)
     farm.wait("the VIPs and the filter are gone", lambda: traces() == [False, False], seconds=PATIENCE_S)
     farm.wait("the witness votes", lambda: state_of(farm, "node3") == "up", seconds=60)
+    for node in ("node1", "node2", "node3"):
+        told = {event["type"] for event in farm.events(node)}
+        assert "member.left" in told
+        assert not told & {"member.failed", "failover.done"}
 
 
 def test_an_available_farm_of_two_survives_its_peer(make_farm: MakeFarm) -> None:

@@ -125,6 +125,19 @@ def test_a_drained_server_that_is_removed_and_added_again_serves() -> None:
     assert world.hosts[NodeId(3)].planes[0].own.bit_count() == BUCKETS // 4
 
 
+@pytest.mark.parametrize("informed", [(0, 1), (0, 1, 2)], ids=["its engine lacks the file", "all have it"])
+def test_a_node_that_the_configuration_takes_out_has_not_failed(informed: tuple[int, ...]) -> None:
+    world = formed(Farm(3))
+    world.file = replace(world.file, id=ConfigId(world.file.id + 1), nodes=names(0, 1), witnesses=names(2))
+    for name in names(*informed):
+        world.give(name, world.settings(name))
+    wait(world)
+    for number in range(3):
+        assert status(world, number).view.members == names(0, 1)
+        assert EventType.MEMBER_LEFT in told(world, number)
+        assert not {EventType.MEMBER_FAILED, EventType.FAILOVER_DONE, EventType.LEASE_LOST} & set(told(world, number))
+
+
 def test_a_service_that_comes_or_goes_moves_no_client_of_another() -> None:
     world = formed(Farm(3))
     first, *others = world.file.services

@@ -33,10 +33,20 @@ def tell_view(state: State, now_ns: int) -> None:
     _changes(state, before, view)
 
 
+def is_dismissed(state: State, node: NodeId) -> bool:
+    """Whether `node` is out of the view by plan: the view's configuration makes it a witness, or does not name it."""
+    if node in state.view.members:
+        return False
+    if state.has_config:
+        return node not in state.configs[state.view.config_id].nodes
+    # Such a configuration needs another engine here, so this one never gets it. A node that has failed has no lease.
+    return node == state.me and not state.unfit and bool(state.lease.deadline_ns)
+
+
 def _gone(state: State, now_ns: int, node: NodeId) -> None:
     peer = state.peers.get(node)
     orderly = state.leaving if peer is None else peer.left or (peer.last is not None and peer.last.leaving)
-    if orderly:
+    if orderly or is_dismissed(state, node):
         state.tell(EventType.MEMBER_LEFT, f"{state.name(node)} left", member=node, epoch=state.view.epoch)
         return
     state.hold_down.failed(now_ns, node)

@@ -12,7 +12,7 @@ from itertools import zip_longest
 from farmd.cluster.protocol.commands import Announce, EventType, Send, WriteLease, WritePlanes, WriteRoutes, WriteTables
 from farmd.cluster.protocol.fitness import guard
 from farmd.cluster.protocol.messages import Heartbeat, Promise, Propose, Start
-from farmd.cluster.protocol.news import tell_failover, tell_view
+from farmd.cluster.protocol.news import is_dismissed, tell_failover, tell_view
 from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.requests import Request
@@ -321,9 +321,10 @@ def expire(state: State, now_ns: int) -> None:
         served = any(planes.claims for planes in state.planes)
         fenced, each = state.settings.fenced, enumerate(state.planes)
         write(state, now_ns, tuple(CLOSED if group in fenced else Planes(held=planes.held) for group, planes in each))
+        is_planned = is_dismissed(state, state.me)
         close_lease(state)
-        if served:
-            state.lost = True
+        state.lost |= served
+        if served and not is_planned:
             text = "lease lost: this node serves nothing; a new view now ends its connections in others' buckets"
             state.tell(EventType.LEASE_LOST, text, epoch=state.view.epoch)
 
