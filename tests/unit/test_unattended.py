@@ -9,6 +9,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,6 +24,7 @@ from farmd.config.farmconfig import FarmConfig
 from farmd.host.routes import KernelWay
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId
+from farmd.model.rules import MAX_VIPS
 from farmd.model.view import Roll
 from tests.unit import farms
 from tests.unit.test_daemon_engine import Filter, alone, engine_of, until
@@ -245,5 +247,33 @@ def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
         assert not task.done()
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(scene())
+
+
+def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    vips = [ip_address("10.9.0.0") + number for number in range(MAX_VIPS)]
+    there = set(vips)
+    way = Mock(side_effect=lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
+    monkeypatch.setattr(unattended, "way", way)
+    monkeypatch.setattr(unattended, "places", lambda: dict.fromkeys(there))
+    node, config = Mock(), Mock(rules=[Mock(vip=vip) for vip in vips])
+
+    async def scene() -> None:
+        watch = unattended.Unattended(Mock(), node, NodeId(0), {node.view.config_id: config}, Mock(), Mock(), Mock())
+
+        def lacks_after(looks: int) -> bool:
+            for _ in range(looks):
+                way.reset_mock()
+                watch._look_again()
+                assert way.call_count <= 64
+            return watch.lacks_vip
+
+        watch.vips = vips
+        assert not lacks_after(3)
+        there.remove(vips[-1])
+        assert lacks_after(8)
+        there.add(vips[-1])
+        assert not lacks_after(1)
 
     asyncio.run(scene())

@@ -16,8 +16,10 @@ A daemon that talks may still be unable to look, as when it has no descriptors. 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from itertools import islice
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
@@ -43,6 +45,8 @@ GRACE_S = 30.0
 FAREWELL_S = 60.0
 """As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
 _LOOK_S = 1.0
+_MOST_ASKED = 64
+"""VIPs in one look, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
 _MEND_LOOKS = 5
 """A daemon that is well puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
@@ -70,7 +74,9 @@ class Unattended:
         self._hinder = hinder
         self._leave = leave
         self._tell = tell
-        self._vips: Collection[Address] = ()
+        self._vips: deque[Address] = deque()
+        self._absent: set[Address] = set()
+        """Those of `_vips` that were not on this host at their last turn."""
         self._seen: set[Address] = set()
         """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
         self._missed = 0
@@ -95,7 +101,7 @@ class Unattended:
 
     @vips.setter
     def vips(self, vips: Collection[Address]) -> None:
-        self._vips = vips
+        self._vips = deque(vips)
         self._look_again()  # At once, or a VIP might vanish before the engine has ever seen it.
 
     def watch(self) -> None:
@@ -124,10 +130,13 @@ class Unattended:
     def _miss_vips(self) -> None:
         config = self._configs.get(self._node.view.config_id)
         served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
-        here = {vip for vip in self._vips if way(vip) is KernelWay.LOCAL}
-        gone = [vip for vip in self._vips if vip in served and vip not in here]
+        asked = list(islice(self._vips, _MOST_ASKED))
+        here = {vip for vip in asked if way(vip) is KernelWay.LOCAL}
+        self._vips.rotate(-len(asked))
+        gone = [vip for vip in asked if vip in served and vip not in here]
         self._seen = here | self._seen.intersection(self._vips)
-        lost = self._seen.intersection(gone)
+        self._absent = self._absent.union(gone) - here
+        lost = self._seen & self._absent & served
         if self._is_alone and gone:
             self._begin(f", and VIP {gone[0]} has vanished from this host")
         # As for the daemon, a VIP that has only lost its route does not make the node unfit.
