@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[1]
 LOCK = Path(__file__).with_name("requirements.lock")
 DEVELOPMENT = Path(__file__).with_name("development.lock")
 _BUILDING = ("pip", "setuptools", "cffi", "editables")
-"""What pip fetches by itself to build the project, unless it is there."""
+"""What builds the project, beside hatchling."""
 _NOT_NEWER = ("typer<0.29",)
 """From 0.29 on Typer reads arguments with pydantic, which doubles the time that each `farmctl` takes."""
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -42,7 +43,41 @@ def test_the_tests_run_on_the_files_that_the_package_ships() -> None:
 
 
 @pytest.mark.parametrize(
-    ("script", "lock"), [("packaging/build", "requirements.lock"), (".ci/setup", "development.lock")]
+    ("script", "lock"),
+    [
+        ("packaging/build", "requirements.lock"),
+        ("packaging/build", "development.lock"),
+        (".ci/setup", "development.lock"),
+    ],
 )
 def test_pip_checks_the_hashes(script: str, lock: str) -> None:
     assert re.search(rf"(?m)^[^#\n]* --require-hashes -r packaging/{lock}\b", (ROOT / script).read_text())
+
+
+@pytest.mark.parametrize("has_lock", [True, False], ids=["the index has all", "the index lacks a version"])
+def test_setup_keeps_to_the_lock_or_warns_at_each_run(tmp_path: Path, has_lock: bool) -> None:
+    pip = f'echo "$*" >>calls; case "$*" in *development.lock) exit {int(not has_lock)};; esac'
+    files = {
+        ".ci/setup": (ROOT / ".ci/setup").read_text().replace('\ninstall_packages "$@"\n', "\n"),  # Not apt.
+        ".venv/bin/python": f"#!/bin/sh\n{pip}\n",
+        "packaging/development.lock": "",
+        **dict.fromkeys(("pyproject.toml", "cext", "ebpf", "farmd/filter/farm.bpf.o"), ""),
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o755)
+
+    def set_up() -> list[str]:
+        """What pip was told to install."""
+        (tmp_path / "calls").write_text("")
+        said = subprocess.run([tmp_path / ".ci/setup"], capture_output=True, text=True, check=True).stderr
+        assert ("WARNING" in said) is not has_lock
+        return re.findall(r"pip install -q (.*)", (tmp_path / "calls").read_text())
+
+    first = set_up()
+    unlocked = ["pip>=25.1", "--group dev -e ."]
+    assert first[1:] == (["--no-build-isolation --group dev -e ."] if has_lock else unlocked)
+    assert set_up() == []
+    (tmp_path / "packaging/development.lock").write_text("# Another one.")
+    assert set_up() == first
