@@ -36,11 +36,6 @@ def register_places(config: FarmConfig) -> dict[NodeId, str]:
     return {member.id: place_of(member, REGISTER_PORT) for member in voters}
 
 
-def has_arbiter(config: FarmConfig) -> bool:
-    """Whether others know which of two nodes serves when these have lost each other. Else a person has to decide."""
-    return bool(register_places(config) or config.third_vote)
-
-
 def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorConfig | None:
     """This node's part of the module's mirror; None if the module is on two other nodes."""
     pair = module.pair

@@ -247,7 +247,7 @@ class DaemonBackend(ServerBackend):
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id
         problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
-        return LocalFacts(self._filters(), problems, current, newest)
+        return LocalFacts(self._filters(), problems, current, newest, self._daemon.is_applied)
 
     def _filters(self) -> tuple[FilterData, ...]:
         if self._filter is None:

@@ -61,10 +61,12 @@ class ConfigurationApi(Part):
         self,
         keeper: ConfigurationKeeper,
         config: FarmConfig,
+        held_up: Callable[[], str] = str,
         *,
         is_in_force: bool,
         view: Callable[[], Awaitable[View | None]] = _no_view,
     ) -> None:
+        """`held_up`: see `Daemon.why_held_up`."""
         self.name = "configuration"
         admin = AccessRole.ADMIN
         self.endpoints = (
@@ -78,7 +80,7 @@ class ConfigurationApi(Part):
             ApiPath(TAKE, "Operation", self._take, "POST", is_order=False),
             ApiPath(NEWEST, "NewestRevision", self._newest, "POST", is_order=False),
         )
-        self._keeper = keeper
+        self._keeper, self._held_up = keeper, held_up
         self._config = config
         self._is_in_force = is_in_force
         self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
@@ -153,12 +155,12 @@ class ConfigurationApi(Part):
         return self._why_unfit() or ("" if is_placed else late)
 
     def _why_unfit(self) -> str:
-        """Why this server could not take a newer revision than it has; "" if there is none."""
+        """Why this server could not take a newer revision than it uses; "" if there is none."""
         unfit = self._keeper.unfit
         if unfit is None or self._keeper.exclusion:
-            return ""
+            return self._held_up()
         known = self._keeper.archive.newest()
-        return unfit[1] if known is None or unfit[0] > known.revision.rank else ""
+        return unfit[1] if known is None or unfit[0] > known.revision.rank else self._held_up()
 
     def _is_settled(self) -> bool:
         """Whether the voters' roll on this server is free of former members."""

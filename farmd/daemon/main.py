@@ -169,7 +169,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         folder.note_used(newest.config, files)
         keeper.reloaded = reloaded(configs, keeper.archive)
         keeper.heard = daemon.farm.heard
-    daemon.add(ConfigurationApi(keeper, newest.config, is_in_force=not waits, view=daemon.view))
+    daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
 
 

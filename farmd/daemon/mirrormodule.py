@@ -19,13 +19,12 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.config.modulepair import has_arbiter
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.copyseen import BLANK, REPLACED, promote_order, seen_of, step_after_refusal, without_register
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
-from farmd.daemon.moduleplan import DECIDE, UNDECIDED
+from farmd.daemon.moduleplan import undecided
 from farmd.daemon.pairclients import PairClients, rule_book
 from farmd.daemon.pairfitness import PairFitness
 from farmd.daemon.supervisor import EngineSupervisor
@@ -140,11 +139,9 @@ class MirrorModule:
             yield self.fitness.problem
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
             yield self.fitness.stopped_there()
-        pair = self._keeper.config.pair
-        if pair is not None and pair.by_itself and not has_arbiter(self._config):
-            name = self._keeper.config.name
-            text, step = f"module {name} {UNDECIDED}", DECIDE[0].upper() + DECIDE[1:]
-            yield ProblemData(severity="warning", text=text, next_step=step, module=name, order="third-vote")
+        name, pair = self._keeper.config.name, self._keeper.config.pair
+        if pair is not None and pair.by_itself and (problem := undecided(self._config, name, pair.nodes)):
+            yield problem
 
     @property
     def is_primary(self) -> bool:

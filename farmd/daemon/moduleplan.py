@@ -16,21 +16,20 @@ from starlette.requests import Request
 
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.knock import refusal
-from farmd.base.phrases import in_bytes
+from farmd.base.phrases import in_bytes, listed
 from farmd.config import modulestore
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.mirrorfile import size
-from farmd.config.modulepair import REGISTER_PORT, has_arbiter, register_places
+from farmd.config.modulepair import REGISTER_PORT, register_places
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.host import datafolders
 from farmd.joining.caller import PORT
-from farmd.model.answers import DirectoriesData, PlanData
+from farmd.model.answers import DirectoriesData, PlanData, ProblemData
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
+from farmd.revisions.changelock import has_majority
 
-UNDECIDED = "does not fail over by itself, as the two servers have no third vote"
-DECIDE = "choose a store for that with `farmctl third-vote`, or let a third server join"
 _KNOCK_S = 1.0
 _WEIGH_S = 10.0
 _IMAGE_SPARE = 1.25
@@ -66,10 +65,28 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         was_mirrored = await asyncio.to_thread(modulestore.had, config.path, found.directories[0])
         there = await look_there(nodes, wanted.other, found.directories, was_mirrored=was_mirrored)
         data["notes"].append(there.note)
-        if not has_arbiter(config):
-            data["notes"].append(f"it {UNDECIDED}: {DECIDE}")
+        if problem := undecided(config, name, (config.me.name, wanted.other)):
+            data["notes"].append(f"{problem['text']}. {problem['next_step']}")
         data["loses"] = there.loses
     return data
+
+
+def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> ProblemData | None:
+    """A warning if one server of `pair` may fail and leave nobody who can decide that the other server goes on."""
+    if register_places(config):
+        voters, both = config.voters, (one for one in config.members if one.name in pair)
+        needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
+        if not needed:
+            return None
+        why = f" from {listed(needed)}, as the remaining voters are no majority"
+        step, order = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`", "voters"
+    elif config.third_vote:
+        return None
+    else:
+        why = ", as the two servers have no third vote"
+        step, order = "Choose a store for that with `farmctl third-vote`, or let a third server join", "third-vote"
+    text = f"module {module} does not fail over by itself{why}"
+    return ProblemData(severity="warning", text=text, next_step=step, module=module, order=order)
 
 
 async def refuse_unfit_image(image: str, directory: str) -> None:

@@ -79,6 +79,8 @@ class Daemon:
         """A person has brought it back: the next daemon joins."""
         self.checked: ClusterFiles | None = None
         """The files that the last reload has accepted."""
+        self.is_applied = False
+        """The last reload was for a revision, which all servers get."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
         self._held_up: asyncio.Task[None] | None = None
@@ -107,9 +109,11 @@ class Daemon:
             self.tell("config.rejected", str(fault))
             raise fault
         self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
+        self.is_applied = False
 
     def reload_revision(self) -> None:
         """`reload` for a revision that is installed. Nobody orders that twice, so farmd tries again if it must wait."""
+        self.is_applied = True
         if self._held_up is not None:
             self._held_up.cancel()
         if self._is_read_only():
@@ -118,6 +122,11 @@ class Daemon:
             self.tell("config.rejected", str(refusal))
             raise refusal
         self.reload()
+
+    def why_held_up(self) -> str:
+        """Why this server does not go on with a revision that it has installed; "" if it does."""
+        waits = self._held_up is not None and not self._held_up.done()
+        return f"{self.server.api_socket.parent} is read-only" if waits else ""
 
     async def _reload_when_writable(self, files: ClusterFiles | None) -> None:
         while self._is_read_only():  # noqa: ASYNC110

@@ -44,6 +44,8 @@ class LocalFacts:
     """The configuration that the daemon uses."""
     newest: ConfigId = NO_CONFIG
     """What farm.toml said when farmd last read it."""
+    is_applied: bool = False
+    """See `Daemon.is_applied`."""
 
 
 def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: LocalFacts) -> FarmStatus:
@@ -75,7 +77,11 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             )
             for rule in config.rules
         ],
-        problems=[*local.problems, *_problems(config, report, members, lease)],
+        problems=[
+            *local.problems,
+            *_configuration_problems(config, report, is_applied=local.is_applied),
+            *_problems(config, report, members, lease),
+        ],
         engine=_engine(report),
         config_hash=f"{local.config_id:016x}",
     )
@@ -167,7 +173,7 @@ def _lacks_configuration(config: FarmConfig, report: EngineReport) -> bool:
     return report.view is not None and report.view.config_id not in own
 
 
-def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+def _configuration_problems(config: FarmConfig, report: EngineReport, *, is_applied: bool) -> Iterator[ProblemData]:
     """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
@@ -208,15 +214,17 @@ def _configuration_problems(config: FarmConfig, report: EngineReport) -> Iterato
         yield ProblemData(
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
-            next_step=_how_to_spread(config, report, newer[0], older),
+            next_step=_how_to_spread(config, report, "" if is_applied else newer[0], older),
         )
 
 
 def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older: Sequence[str]) -> str:
-    """How the nodes `older` get the files of `source`. Only a farmd can take them."""
+    """How the nodes `older` get the files of `source`; "" if `apply` has sent them. Only a farmd can take them."""
     unattended = [node.name for node in config.nodes if hindrance_of(report, node.id, 0) is Hindrance.UNATTENDED]
     if stopped := [name for name in older if name in unattended]:
         return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
+    if not source:
+        return f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
     copies = f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}"
     return f"Run `farmctl apply` on {source}; {copies}. If you have done that, see `farmctl status` on those"
 
@@ -224,7 +232,6 @@ def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older:
 def _problems(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[ProblemData]:
-    yield from _configuration_problems(config, report)
     yield from _dark_groups(config, report) if lease["valid"] else ()
     if not lease["valid"] and config.me.role is Role.NODE:
         step, order = _without_lease(config, report, members)

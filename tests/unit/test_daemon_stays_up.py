@@ -248,6 +248,7 @@ def test_a_revision_that_a_read_only_folder_held_up_comes_into_force_by_itself(t
             config.write_text(config.read_text().replace("port = 80\n", "port = 81\n"))
             with pytest.raises(FarmError, match="it is read-only"):
                 client.change_configuration()
+            assert any(f"{folder} is read-only" in one["text"] for one in client.status().data["problems"])
             if is_edited:
                 config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
         finally:

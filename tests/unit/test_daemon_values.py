@@ -24,6 +24,7 @@ from farmd.daemon.connections import take_census
 from farmd.daemon.decisionlog import DecisionLog, decisions
 from farmd.daemon.eventlog import EventLog
 from farmd.daemon.explain import explain
+from farmd.daemon.moduleplan import undecided
 from farmd.daemon.moduleproblems import module_problems
 from farmd.daemon.probeframe import ProbeFlow, probe_frames
 from farmd.daemon.status import LocalFacts, farm_status
@@ -141,12 +142,36 @@ def test_a_change_that_waits_for_a_node_without_farmd_needs_no_second_apply() ->
     assert "other nodes have another one. Run `systemctl start farmd` on node3" in text
 
 
+def test_a_change_that_is_applied_needs_no_second_apply() -> None:
+    report = with_files(farms.report(farms.view()), ConfigId(1), ConfigId(1), farms.FILE)
+    (problem,) = farm_status(farms.config(), report, NOW_NS, LocalFacts((), is_applied=True))["problems"]
+    assert problem["next_step"] == "The change is applied. If this lasts, see `farmctl status` on node3"
+
+
 def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     config = replace(farms.config(), voters=frozenset(farms.NODES[:2]))
     found = farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"]
     (problem,) = (one for one in found if one.get("order") == "voters")
     assert problem["text"].startswith("only node1 and node2 vote")
     assert "node3, to `voters`" in problem["next_step"]
+
+
+@pytest.mark.parametrize(
+    ("servers", "voters", "said"),
+    [
+        (3, (0, 1, 2), ""),
+        (3, (2,), ""),
+        (3, (0, 1), "voters:  from node1 and node2, as the remaining voters are no majority"),
+        (3, (1, 2), "voters:  from node2, as the remaining voters are no majority"),
+        (2, (0, 1), "third-vote: , as the two servers have no third vote"),
+    ],
+)
+def test_a_mirror_module_says_why_it_would_not_fail_over(servers: int, voters: tuple[int, ...], said: str) -> None:
+    config = farms.config()
+    config = replace(config, members=config.members[:servers], voters=frozenset(farms.NODES[one] for one in voters))
+    found = undecided(config, "db", ("node1", "node2"))
+    start = "module db does not fail over by itself"
+    assert (f"{found['order']}: {found['text'].removeprefix(start)}" if found else "") == said
 
 
 def test_a_server_that_its_configuration_keeps_out_is_not_told_to_wait() -> None:
