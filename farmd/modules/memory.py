@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import json
 import secrets
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache
 from pathlib import Path
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import writing
+from farmd.base.lack import may_be_gone
 
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
@@ -55,8 +57,11 @@ def boot_id() -> str:
 
 
 def load(folder: Path) -> ModuleMemory:
-    """What was written last; a new one if there is none, or if it cannot be understood."""
-    try:
+    """What was written last; a new one if there is none, or if it cannot be understood.
+
+    Raises OSError at a lack of descriptors or memory: a new one would overwrite what the file says.
+    """
+    with may_be_gone(), suppress(ValueError, KeyError, TypeError):
         data = json.loads((folder / _FILE).read_text())
         return ModuleMemory(
             boot=str(data["boot"]),
@@ -72,8 +77,7 @@ def load(folder: Path) -> ModuleMemory:
             services=tuple(map(str, data.get("services", ()))),
             since=str(data.get("since", "")),
         )
-    except (OSError, ValueError, KeyError, TypeError):
-        return ModuleMemory()
+    return ModuleMemory()
 
 
 def forget(folder: Path, *, is_left: bool = False) -> None:

@@ -19,6 +19,7 @@ from farmd.base.errors import KernelError
 from farmd.host import cgroups, ethtool, gateway, hostchanges, linkioctl, processes, watch
 from farmd.host.cgroups import ControlGroup
 from farmd.model.interfaces import InterfaceFacts
+from farmd.modules import memory
 from tests.unit.test_net_watch import descriptors
 
 LACK = OSError(errno.ENOMEM, "Cannot allocate memory")
@@ -32,8 +33,9 @@ LACK = OSError(errno.ENOMEM, "Cannot allocate memory")
         lambda _: linkioctl.number_of("lo"),
         hostchanges.load,
         cgroups.processes_in,
+        memory.load,
     ],
-    ids=["bridge", "driver", "interface", "changes of the host", "processes"],
+    ids=["bridge", "driver", "interface", "changes of the host", "processes", "module"],
 )
 def test_a_look_without_descriptors_fails(look: Callable[[Path], object], tmp_path: Path) -> None:
     look(tmp_path)
