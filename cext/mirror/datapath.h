@@ -263,8 +263,8 @@ void drop_peer(struct mirror *fs, int code, const char *why);
 struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
 uint64_t inode_ino(int part, uint64_t ino);
-// Keeps writes out of a file while it is copied: a write holds this lock for reading; copy_file_range, fallocate and
-// setattr hold it for writing. 256 locks serve all files.
+// Keeps writes out of a file while it is copied: a write holds this lock for reading, and so does the removal of the
+// file's name; copy_file_range, fallocate and setattr hold it for writing. 256 locks serve all files.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
 // The inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is always needed.
 // Counts one look-up for the kernel.

@@ -20,12 +20,19 @@ struct bound_inode *fid_find(struct receiver *receiver, uint64_t fid)
 	return inode;
 }
 
+void fid_close(struct receiver *receiver, struct bound_inode *inode)
+{
+	if (inode->fd < 0)
+		return;
+	close(inode->fd);
+	inode->fd = -1;
+	inode->writable = false;
+	receiver->open_files--;
+}
+
 static void free_inode(struct receiver *receiver, struct bound_inode *inode)
 {
-	if (inode->fd >= 0) {
-		close(inode->fd);
-		receiver->open_files--;
-	}
+	fid_close(receiver, inode);
 	free(inode->path);
 	free(inode);
 }
@@ -64,7 +71,8 @@ int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool data
 	inode->type = st.st_mode & S_IFMT;
 	inode->fd = -1;
 	// An open descriptor keeps an unlinked file alive: a program on the primary may still have it open.
-	if (receiver->open_files < receiver->open_limit) {
+	// A file made with O_TMPFILE would vanish before it gets its name, so such files may exceed the limit by half.
+	if (receiver->open_files < receiver->open_limit + (st.st_nlink ? 0 : receiver->open_limit / 2)) {
 		inode->fd = fd;
 		inode->writable = data;
 		receiver->open_files++;

@@ -71,8 +71,10 @@ void do_link(struct worker *worker)
 	change_names(worker, add_name, inode_of(worker->fs, in->oldnodeid));
 }
 
-// The file is about to lose this name. Keeps it open, because a program may be using it.
-static void keep_open(struct mirror *fs, struct inode *parent, const char *name)
+// The file is about to lose this name. Keeps it open, because a program may be using it. Returns the file's
+// inode_stripe(), or any if the file is unknown. The caller holds that while it sends the removal, so that the frame of
+// a running copy from the file comes first.
+static pthread_rwlock_t *keep_open(struct mirror *fs, struct inode *parent, const char *name)
 {
 	struct inode *inode;
 
@@ -80,6 +82,7 @@ static void keep_open(struct mirror *fs, struct inode *parent, const char *name)
 	inode = tree_find(fs, parent, name);
 	if (inode)
 		inode_keep_open(fs, inode);
+	return inode_stripe(fs, inode ? inode : parent);
 }
 
 // Tells the peer the inode's fid if the inode still has other names. Call this after a name was removed here, and
@@ -119,16 +122,19 @@ static int remove_name(struct worker *worker, struct inode *parent, struct op *o
 	const char *name = worker->body;
 	bool is_directory = *(bool *)context;
 	int dir, error = dirty_remove(fs, parent, name, is_directory);
+	pthread_rwlock_t *stripe;
 
 	if (error)
 		return error;
-	keep_open(fs, parent, name);
+	stripe = keep_open(fs, parent, name);
 	dir = inode_get(fs, parent);
 	error = dir < 0 ? dir : unlinkat(dir, name, is_directory ? AT_REMOVEDIR : 0) ? -errno : 0;
 	inode_put(parent, dir);
-	if (!error)
-		send_removal(fs, parent, name, is_directory ? WIRE_RMDIR : WIRE_UNLINK, op);
-	return error;
+	if (error)
+		return error;
+	HOLD_READ_LOCK(stripe);
+	send_removal(fs, parent, name, is_directory ? WIRE_RMDIR : WIRE_UNLINK, op);
+	return 0;
 }
 
 void do_unlink(struct worker *worker)
@@ -205,6 +211,7 @@ static int make_move(struct worker *worker, struct inode *from, struct op *op, v
 	struct mirror *fs = worker->fs;
 	const struct move *move = context;
 	int error = dirty_report(fs, MIRROR_EVENT_NAMES, move->to, 0, 0);
+	pthread_rwlock_t *stripe;
 
 	if (!error)
 		error = dirty_move(fs, from, move->name, move->to, move->new_name);
@@ -212,11 +219,13 @@ static int make_move(struct worker *worker, struct inode *from, struct op *op, v
 		return error;
 	if (crosses_exclusion(fs, move))
 		return -EXDEV;
-	keep_open(fs, move->to, move->new_name);
+	stripe = keep_open(fs, move->to, move->new_name);
 	error = move_locally(fs, move);
-	if (!error)
-		send_move(fs, move, op);
-	return error;
+	if (error)
+		return error;
+	HOLD_READ_LOCK(stripe);
+	send_move(fs, move, op);
+	return 0;
 }
 
 static void rename_names(struct worker *worker, uint64_t new_dir, uint32_t flags, const char *names)

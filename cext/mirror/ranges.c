@@ -76,12 +76,22 @@ void do_lseek(struct worker *worker)
 	reply(worker, found < 0 ? (int)found : 0, &out, sizeof(out));
 }
 
+// A peer may not have a file that has lost its name, even if it has learned the file's fid.
+static bool peer_may_lack(struct mirror *fs, const struct inode *inode)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	return fs->state == MIRROR_PAIRED && !inode->name;
+}
+
 // Copies in the local files, and sends the frame. Returns the number of bytes, or -errno.
 static ssize_t copy_and_send(struct mirror *fs, struct change *change, int from_fd, int to_fd)
 {
 	off_t source = (off_t)change->frame.source, target = (off_t)change->frame.offset;
-	ssize_t done = copy_file_range(from_fd, &source, to_fd, &target, change->frame.length, 0);
+	ssize_t done;
 
+	if (!change->inode->excluded && peer_may_lack(fs, change->other))
+		return -EXDEV; // the kernel then reads and writes instead
+	done = copy_file_range(from_fd, &source, to_fd, &target, change->frame.length, 0);
 	if (done < 0)
 		return -errno;
 	change->frame.length = (uint64_t)done;
@@ -91,6 +101,7 @@ static ssize_t copy_and_send(struct mirror *fs, struct change *change, int from_
 }
 
 // The peer copies from its own file, so no write to either file may come between the copy here and its frame.
+// Nor may the frame that removes the source's name (moves.c).
 // Two files may have the same lock, which is taken once. The order of the locks is fixed. Else: 1. One copy locks the
 // first file, another copy the second. 2. Each waits for the other.
 static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, int from_fd, int to_fd)
@@ -115,13 +126,9 @@ static int copy_range(struct worker *worker, struct inode *from, struct inode *t
 	    .other = from,
 	    .op = op,
 	    .wait = WAIT_WRITE};
-	int from_fd;
+	int from_fd = inode_open(fs, from, false);
 	ssize_t done;
 
-	// The peer cannot copy from a file that it does not have. After EXDEV the kernel reads and writes instead.
-	if (!to->excluded && stream_lacks(fs, from))
-		return -EXDEV;
-	from_fd = inode_open(fs, from, false);
 	if (worker->in->uid)
 		drop_privileges(worker, to);
 	done = from_fd < 0 ? from_fd : copy_with_both_locked(fs, &change, from_fd, to_fd);

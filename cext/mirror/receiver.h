@@ -76,6 +76,7 @@ struct bound_inode *fid_find(struct receiver *receiver, uint64_t fid);
 // Gives the inode of `fd` a fid. Takes `fd` over. `data`: it is open for reading and writing.
 int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool data);
 void fid_drop(struct receiver *receiver, uint64_t fid);
+void fid_close(struct receiver *receiver, struct bound_inode *inode); // from now on it is opened by its handle
 // A descriptor for one operation, or -errno. fid_put() gives it back.
 int fid_get(struct receiver *receiver, struct bound_inode *inode);
 int fid_get_data(struct receiver *receiver, struct bound_inode *inode);

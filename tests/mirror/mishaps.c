@@ -64,6 +64,11 @@ ssize_t pwrite(int fd, const void *data, size_t size, off_t offset)
 	return MISHAP() ?: syscall(SYS_pwrite64, fd, data, size, offset);
 }
 
+ssize_t copy_file_range(int from, off64_t *from_offset, int to, off64_t *to_offset, size_t length, unsigned flags)
+{
+	return MISHAP() ?: syscall(SYS_copy_file_range, from, from_offset, to, to_offset, length, flags);
+}
+
 ssize_t sendmsg(int fd, const struct msghdr *message, int flags)
 {
 	return MISHAP() ?: syscall(SYS_sendmsg, fd, message, flags);

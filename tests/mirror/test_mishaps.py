@@ -9,15 +9,17 @@ import mmap
 import os
 import resource
 import select
+import shutil
 import socket
 import struct
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -87,6 +89,50 @@ def test_a_peer_tells_a_file_that_it_cannot_read_from_one_that_is_gone(pair: Pai
         pair.primary.do("refuse")
         assert lost["code"] == errno.EIO
         assert isinstance(writing.exception(), OSError)
+
+
+@pytest.mark.parametrize("peer", ["roomy", "crowded"])
+@pytest.mark.parametrize("how", ["unlink", "replace"])
+def test_the_source_of_a_running_copy_is_removed(
+    request: pytest.FixtureRequest, pair: Pair, mishaps: Mishaps, peer: str, how: str
+) -> None:
+    data, source = os.urandom(8192), pair.mount / "source"
+    source.write_bytes(data)  # before the peer is attached, so that it does not know the file's number
+    shutil.copy2(source, pair.copy)
+    request.getfixturevalue("crowded") if peer == "crowded" else pair.join()
+    (pair.mount / "new").touch()
+    with source.open("rb") as old, (pair.mount / "saved").open("wb") as saved, ThreadPoolExecutor() as threads:
+        mishaps.order(pair.primary, "copy_file_range", LATE)
+        copying = threads.submit(lambda: [os.copy_file_range(old.fileno(), saved.fileno(), 4096) for _ in range(2)])
+        mishaps.wait()
+        source.unlink() if how == "unlink" else (pair.mount / "new").replace(source)
+        _ends_with_the_peer(pair, copying)
+    assert (pair.copy / "saved").read_bytes() == data
+
+
+@pytest.mark.usefixtures("crowded")
+def test_files_without_a_name_get_one_on_a_peer_that_keeps_no_further_file_open(pair: Pair) -> None:
+    """They are more than the peer could keep open together."""
+
+    def make_files() -> None:
+        for number in range(40):
+            with scoped(os.open(pair.mount, os.O_TMPFILE | os.O_RDWR)) as fd:
+                os.write(fd, b"contents")
+                name_fd(fd, os.fsencode(pair.mount / f"named{number}"))
+
+    with ThreadPoolExecutor() as threads:
+        _ends_with_the_peer(pair, threads.submit(make_files))
+    assert [path.read_bytes() for path in pair.copy.glob("named*")] == [b"contents"] * 40
+
+
+def _ends_with_the_peer(pair: Pair, work: Future[Any]) -> None:
+    """Wait until the peer has all that `work` changes."""
+    until("it is done or suspended", lambda: work.done() or _is_undecided(pair))
+    if _is_undecided(pair):
+        pair.primary.do("refuse")
+        pytest.fail(pair.primary.wait_for("lost")["text"])
+    work.result()
+    pair.await_acks()
 
 
 @pytest.mark.parametrize(("code", "event"), [(errno.ENOMEM, "lost"), (errno.EIO, "disk-failed")])
