@@ -63,7 +63,7 @@ static int examine_symlink(struct scan *scan, int folder, const struct entry *en
 	ssize_t length = readlinkat(folder, entry->name, found->link_text, sizeof(found->link_text) - 1);
 
 	if (length < 0)
-		return skip(found, errno);
+		return skip(found, errno == EINVAL ? EAGAIN : errno); // EINVAL: it is no symbolic link any more
 	found->link_text[length] = 0;
 	found->kind = CONTENT_HASH;
 	found->digest = digest_of(&scan->run->secret, found->link_text, (size_t)length);

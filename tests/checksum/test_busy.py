@@ -77,12 +77,26 @@ def test_an_attribute_grows_while_it_is_read(
     run(source, target)
     os.setxattr(source / name, "user.growing", b"new")
     os.setxattr(target / name, "user.growing", b"older")
-    library = source.parent / "growing.so"
-    build = ["cc", "-shared", "-fPIC", "-Wall", "-Werror", f"-DTIMES={times}", "-o", str(library)]
-    subprocess.run([*build, Path(__file__).with_name("growing.c")], check=True)
 
-    command = [sys.executable, "-c", _COPY, str(source), str(target)]
-    found = subprocess.check_output(command, env=os.environ | {"LD_PRELOAD": str(library)}, text=True, timeout=120)
-
-    assert found.strip() == f"{finding} {name}"
+    assert _copy_with_preloaded(pair, "growing", f"TIMES={times}") == f"{finding} {name}"
     assert os.getxattr(target / name, "user.growing") == kept
+
+
+@pytest.mark.parametrize(("code", "finding"), [("EIO", "UNREADABLE"), ("EINVAL", "CHANGING")])
+def test_a_symlink_that_cannot_be_read_is_kept_on_the_target(pair: tuple[Path, Path], code: str, finding: str) -> None:
+    """EINVAL: a program has put another kind of file in its place."""
+    source, target = pair
+    (source / "link").symlink_to("new")
+    (target / "link").symlink_to("older")
+
+    assert _copy_with_preloaded(pair, "badlink", f"CODE={code}") == f"{finding} link"
+    assert os.readlink(target / "link") == "older"
+
+
+def _copy_with_preloaded(pair: tuple[Path, Path], name: str, define: str) -> str:
+    """The findings of a run in a process that has preloaded NAME.c."""
+    library = pair[0].parent / f"{name}.so"
+    build = ["cc", "-shared", "-fPIC", "-Wall", "-Werror", f"-D{define}", "-o", str(library)]
+    subprocess.run([*build, Path(__file__).with_name(f"{name}.c")], check=True)
+    command, preloading = [sys.executable, "-c", _COPY, *map(str, pair)], os.environ | {"LD_PRELOAD": str(library)}
+    return subprocess.check_output(command, env=preloading, text=True, timeout=120).strip()

@@ -18,12 +18,12 @@ import pytest
 from farmd.base.clock import seconds_until
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.lineformat import answer_line
-from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.config.mirrorfile import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.config.module import ModuleConfig
 from farmd.config.modulefile import parse_module
 from farmd.daemon.standbytrial import StandbyTrial
 from farmd.host.launch import LastingProcess, PlainProcesses
-from farmd.mirror.node.clone import DirectoryClone, check_room
+from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
 
 MODULE = """\
@@ -258,6 +258,18 @@ def test_a_clone_reads_nothing_outside_if_a_user_swaps_a_name_under_it(tmp_path:
     Overtaken(source, tmp_path / "place").follow()
 
     assert not (tmp_path / "place/folder/file").exists()
+
+
+def test_a_clone_of_an_image_reads_nothing_through_a_symlink_in_the_images_place(tmp_path: Path) -> None:
+    (tmp_path / "source").mkdir()
+    (tmp_path / "outside").write_text("secret")
+    (tmp_path / "source" / IMAGE_FILE).symlink_to(tmp_path / "outside")
+    clone = ImageClone(tmp_path / "source", tmp_path / "place")
+
+    with pytest.raises(OSError, match=r"Invalid argument|symbolic links"):
+        clone.follow()
+
+    assert os.listdir(clone.place) == []
 
 
 def test_a_clone_keeps_the_files_that_moved_into_a_new_folder_of_the_same_name(
