@@ -169,25 +169,10 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
         if any(_stat(root, each) is None for each in folders):
-            _open_all_folders(root)
+            list(_paths_of_inodes(root, (), lambda path: len(path) >= _PATH_MAX))
     except OSError:
         return True
     return False
-
-
-def _open_all_folders(root: int) -> None:
-    """Raises OSError if a directory cannot be opened. Lists no directory whose link count shows that it has none below.
-
-    Most files are in such directories. Btrfs gives every directory the link count 1, so there all are listed.
-    """
-    folders = [b""]
-    while folders:
-        folder = folders.pop()
-        with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
-            if fd is not None and (not folder or os.fstat(fd).st_nlink != _LINKS_OF_A_LEAF):
-                with os.scandir(fd) as entries:
-                    below = (os.fsencode(each.name) for each in entries if each.is_dir(follow_symlinks=False))
-                    folders += (path for name in below if len(path := join(folder, name)) < _PATH_MAX)
 
 
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
@@ -207,14 +192,18 @@ def _stat(root: int, handle: bytes) -> os.stat_result | None:
 
 
 def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
-    """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts."""
+    """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts.
+
+    Without `numbers` it only opens all directories. It then lists none whose link count shows that it has none below:
+    most files are in such directories. Btrfs gives every directory the link count 1, so there all are listed.
+    """
     folders = [b""]
     while folders:
         folder = folders.pop()
         if len(folder) >= _PATH_MAX:
             raise OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG), folder)
         with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
-            if fd is None:
+            if fd is None or (folder and not numbers and os.fstat(fd).st_nlink == _LINKS_OF_A_LEAF):
                 continue
             with os.scandir(fd) as entries:
                 for entry in entries:
