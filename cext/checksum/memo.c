@@ -90,6 +90,8 @@ static int describe_root(struct memo *memo, struct head *head)
 	error = read_boot(head->boot);
 	for (int i = parts->count ? 1 : 0; !error && i <= parts->count; i++)
 		error = describe(memo, parts->of[i].fd, head);
+	if (memo->run->options->memo_scope)
+		head->mount_id = memo->run->options->memo_scope;
 	return error;
 }
 

@@ -97,6 +97,7 @@ class Receiving:
             from_disk=order["from_disk"],
             before=Path(order["before"]),
             name=order.get("name", ""),
+            memo_scope=order.get("memo_scope", 0),
         )
         checksum_pass = ChecksumPass(options)
         self._passing.begin(lambda fd: self._run_pass(checksum_pass, socket.socket(fileno=fd), order), fds[0])

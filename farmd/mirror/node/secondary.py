@@ -14,6 +14,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        takes-over this node has the clients, disconnects, and wants to be primary
     both ways          register   which arbiter this node asks (`place`)
                        old-application  whether a module's application may still run on this node (`may_run`)
+                       unreachable  whether this node's file system takes no changes (`is_so`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
 runs on either node: the node that runs it then sends the messages "from the primary".
@@ -25,6 +26,7 @@ import asyncio
 import errno
 import logging
 import os
+import secrets
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -49,6 +51,8 @@ from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
+_MEMO_SCOPE = secrets.randbits(63)
+"""Keeps the memo valid from one child to the next. Each has a new bind mount, while this agent keeps the copy open."""
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 
@@ -253,7 +257,7 @@ class SecondarySide:
         token, changes = message["token"], message["mode"] == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
-        order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum"}
+        order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
         if self._lacked_room:  # The memo may be on the full disk, and this pass may remove the files that fill it.
             order["memo"] = ""
         order["before"] = f"{receiver_folder}/{self._snapshot.before.name}"

@@ -96,6 +96,8 @@ class Options:
     """
     name: str = ""
     """What errors call the tree, if `root` means nothing to people."""
+    memo_scope: int = 0
+    """Not 0: `memo` is valid for runs with this number, in place of one mount. See `api.h`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +222,7 @@ class ChecksumRun:
             "out_fd": out_fd,
             "report_fd": self._report.fileno(),
             "memo_path": memo or ffi.NULL,
+            "memo_scope": options.memo_scope,
             "before_path": before or ffi.NULL,
             "excluded": ffi.new("char[]", b"\n".join(map(os.fsencode, options.excluded))),
             "mode": options.mode,
