@@ -68,6 +68,18 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         assert "until its file system is mended" in why
 
 
+def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> None:
+    with TwoNodes("exp", second="ext4", disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("demote")
+        one.wait("free to choose", lambda status: "promote either node" in status["why"], 20)
+        run("xfs_io", "-x", "-c", "shutdown", two.second)
+        why = one.wait("told of it", lambda status: "the copy of node 2 cannot serve" in status["why"], 20)["why"]
+        assert "promote this node" in why
+        one.ctl("promote")
+
+
 @pytest.mark.parametrize("order", ["stop", "demote"])
 def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) -> None:
     with TwoNodes("exo", second="ext4", disk=Xfs) as nodes:

@@ -952,6 +952,17 @@ def test_a_node_that_has_seen_a_newer_copy_still_refuses_when_that_has_gone(newe
     assert _claim(node.handle(0, Ordered(Promote(Accept.STALE))))
 
 
+@pytest.mark.parametrize(("generations", "newer"), [((G1, G2), None), ((G1,), "this")])
+def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_one(
+    generations: tuple[Generation, ...], newer: str | None
+) -> None:
+    node, history = _node(), tuple(map(_era, generations))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, consistent=False, generation=generations[-1], history=history)))
+
+    assert node.status().newer == newer
+
+
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))

@@ -88,7 +88,7 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
         await agent._ask_arbiter(ReadRegister())
         assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
         assert "promote the other node" in _trouble(agent, connected=True)
-        with patch.object(nodestatus, "_newer", return_value="this"):
+        with patch("farmd.mirror.protocol.status._newer", return_value="this"):
             assert "the other node" not in _trouble(agent, connected=True), "its copy lacks writes"
         with patch.object(nodestatus, "_peer_may_serve", return_value=True):
             assert _trouble(agent, connected=True) == "this node serves no more"
@@ -613,20 +613,8 @@ def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_not
     monkeypatch: pytest.MonkeyPatch, newer: str, offers_the_peer: bool
 ) -> None:
     monkeypatch.setattr(nodestatus, "why_unreachable", lambda *_: "")
-    monkeypatch.setattr(nodestatus, "_newer", lambda _: newer)
     agent = MagicMock(journal=MagicMock(is_untrusted=False, bypassed="/srv/db"))
     agent.resync.last_verify.doubts_this_copy.return_value = False
+    agent.core.status().newer = newer
 
     assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer
-
-
-@pytest.mark.parametrize(("peers_epochs", "newer"), [((1, 2), None), ((1,), "this")])
-def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_one(
-    peers_epochs: tuple[int, ...], newer: str | None
-) -> None:
-    history = [Mock(generation=Generation(epoch, 7)) for epoch in peers_epochs]
-    agent = MagicMock()
-    agent.core.record = Mock(consistent=True, generation=Generation(1, 7), history=history[:1], tally=0)
-    agent.peer.hello = Mock(consistent=False, generation=history[-1].generation, history=history, tally=0)
-
-    assert nodestatus._newer(agent) == newer

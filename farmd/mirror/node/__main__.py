@@ -23,6 +23,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.calls import ORDER_S, AgentCalls
 from farmd.mirror.node.hangingdisk import watch_for_hanging_disk
+from farmd.mirror.node.unreachable import tell_if_unreachable
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.orders import Stop
 
@@ -41,7 +42,8 @@ async def _run(folder: Path) -> None:
     server = LineServer(folder / SOCKET, AgentCalls(agent).answer)
     await server.start()
     agent.on_event = server.publish
-    watches = [asyncio.create_task(each) for each in (AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent))]
+    watching = AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent), tell_if_unreachable(agent)
+    watches = [asyncio.create_task(each) for each in watching]
     await ended.wait()
     for watch in watches:
         watch.cancel()

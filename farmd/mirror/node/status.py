@@ -16,8 +16,7 @@ from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
-from farmd.mirror.protocol.generation import BLANK, Cause, History, knows, newer
-from farmd.mirror.protocol.messages import RESTORED_GAP
+from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
@@ -60,7 +59,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "half_synced": status.record.half_synced,
         "has_snapshot": has_snapshot(agent),
         "split": status.split_brain,
-        "newer": _newer(agent) if status.connected and not status.split_brain else None,
+        "newer": status.newer,
         "full": status.full,
         "old_application": agent.old_application.may_run and status.phase in _NOT_IN_USE,
         "image_full": is_image_full(config, agent.files.image),
@@ -109,7 +108,7 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
     if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
         return status.why + _snapshot_text(agent, status.phase)
     cause, step = doubt
-    if not status.connected or _newer(agent) == "peer":
+    if not status.connected or status.newer == "peer":
         return f"{status.why}. Also, {cause}"
     return f"nobody is primary; {cause}. {step}"
 
@@ -128,11 +127,14 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"the last verify found that this copy differs from that of {peer}", step
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
-        step = "Promote this node: its copy is the newer one" if _newer(agent) == "this" else step
+        step = "Promote this node: its copy is the newer one" if agent.core.status().newer == "this" else step
         return f"programs have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"
         return f"the last verify found that the copy of {peer} differs from this one", step
+    if agent.peer.has_unreachable_copy and not agent.hanging_disk:
+        step = "To go on without it, promote this node, which refuses if something would be lost"
+        return f"the copy of {peer} cannot serve until its file system is mended", step
     return None
 
 
@@ -152,7 +154,7 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
         step = f"; see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
     elif _peer_may_serve(agent) or agent.core.status().split_brain:
         step = ""  # No promotion would be granted.
-    elif _newer(agent) == "this":
+    elif agent.core.status().newer == "this":
         step = "; mend the cause, and promote this node: its copy is the newer one"
     return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + step
 
@@ -215,24 +217,6 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "full": hello.full if hello else None,
         "old_application": agent.old_application.may_run_there,
     }
-
-
-def _newer(agent: Agent) -> str | None:
-    """Which copy has data that the other lacks; None if the peer has not said what it has, or if no copy has all."""
-    mine, theirs = agent.core.record, agent.peer.hello
-    if theirs is None:
-        return None
-    # A server that was restored to an earlier moment may have the peer's generation. Only its tally shows it is older.
-    tally = mine.tally if theirs.tally is None else theirs.tally
-    if mine.consistent and theirs.consistent and abs(ahead := mine.tally - tally) >= RESTORED_GAP:
-        return "this" if ahead > 0 else "peer"
-    # A half-synced copy may have writes that the other lacks: its disk may have failed while it was primary alone.
-    if not (mine.consistent or theirs.consistent) or any(
-        not one.consistent and knows(one.history[:-1], other.generation)
-        for one, other in ((mine, theirs), (theirs, mine))
-    ):
-        return None
-    return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:

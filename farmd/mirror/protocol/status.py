@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import Register
-from farmd.mirror.protocol.generation import BLANK, History, Relation
+from farmd.mirror.protocol.generation import BLANK, History, Relation, newer
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
@@ -31,6 +31,8 @@ class MirrorStatus:
     resync_halted: bool
     """See `source.is_resync_halted`."""
     peer_history: History
+    newer: str | None
+    """Which copy has data that the other lacks: `this`, `peer` or `neither`. None: not known, or no copy has all."""
     why: str
     """One sentence: the copies are in sync, or why they are not."""
 
@@ -47,8 +49,22 @@ def status_of(state: MirrorState) -> MirrorStatus:
         full=state.is_full,
         resync_halted=is_resync_halted(state),
         peer_history=state.peer_hello.history if state.peer_hello else (),
+        newer=_newer(state),
         why=_why(state),
     )
+
+
+def _newer(state: MirrorState) -> str | None:
+    mine, theirs = state.hello(), state.peer_hello
+    if theirs is None or state.split_brain or not (mine.consistent or theirs.consistent):
+        return None
+    # A half-synced copy may have writes that the other lacks: its disk may have failed while it was primary alone.
+    if (state.has_stale_peer and not mine.consistent) or (state.newer_peer and not theirs.consistent):
+        return None
+    # A server that was restored to an earlier moment may have the peer's generation. Only its tally shows it is older.
+    if mine.consistent and theirs.consistent and (mine.is_restored(theirs) or theirs.is_restored(mine)):
+        return "peer" if mine.is_restored(theirs) else "this"
+    return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
 
 
 def _why(state: MirrorState) -> str:
@@ -89,6 +105,8 @@ def _why(state: MirrorState) -> str:
 
 def _why_half_synced(state: MirrorState) -> str:
     why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
+    if theirs is None and state.is_full:  # Each resync that finds no room ends the connection for a moment.
+        return f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it"
     if theirs is None:
         return f"{why}; {peer} is not connected: start it, unless it runs"
     if theirs.primary:
@@ -119,9 +137,9 @@ def _how_to_fill(state: MirrorState) -> str:
 
 def _whom_to_promote(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
-    if (newer := state.newer_peer) is not None and not newer.consistent:
-        return f"this copy is stale. {denied(state, Register(newer.generation, newer.node)).next_step}"
-    if newer is not None:
+    if (later := state.newer_peer) is not None and not later.consistent:
+        return f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}"
+    if later is not None:
         return f"this copy is stale: promote {peer}"
     if theirs is None:
         return f"{peer} has not answered yet"
