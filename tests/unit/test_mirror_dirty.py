@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -443,3 +444,25 @@ def test_nobody_waits_for_a_log_whose_disk_has_failed(tmp_path: Path, monkeypatc
             keeper.take()
         assert time.monotonic() - began_s < 10
     keeper.close()
+
+
+@pytest.mark.parametrize("disk_recovers", [True, False])
+def test_what_changes_in_a_hot_extent_after_a_failed_write_stays_in_the_journal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, disk_recovers: bool
+) -> None:
+    """Nobody takes its fine event, and no change waits for one."""
+    path, failed, handle = SlowEvents(), threading.Event(), pack(1, b"file")
+    clear(file := tmp_path / "journal", MIRROR)
+    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
+    with keeper.changing() as log:
+        log.coarse(hot := Extent(ExtentKind.DATA, handle))
+    monkeypatch.setattr(JournalFile, "_write", Mock(side_effect=OSError(errno.EIO, "the disk")))
+    path.report(EventKind.DATA, length=4096, handle=pack(1, b"other"), waits=True)
+    assert failed.wait(30)
+    path.report(EventKind.DATA, length=4096, handle=handle)
+    if disk_recovers:
+        monkeypatch.undo()
+    keeper.close()
+
+    bitmap = load(file, MIRROR)
+    assert bitmap.everything if disk_recovers else names(bitmap, hot, 1)

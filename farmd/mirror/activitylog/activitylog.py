@@ -262,13 +262,19 @@ class ActivityLog:
 
     def write_to(self, journal: JournalWriter) -> None:
         """Write the new lines, or a dump, to the journal. Then the waiting changes may begin. Raises OSError."""
-        if not self.wants_dump and not journal.wants_dump:
-            lines = self.take_lines()
-            if not lines or journal.append(lines):
-                return
-        if not journal.begin(self.bitmap()):
+        try:
+            if not self.wants_dump and not journal.wants_dump:
+                lines = self.take_lines()
+                if not lines or journal.append(lines):
+                    return
+            if not journal.begin(self.bitmap()):
+                self.mark_everything()
+                journal.begin(self.bitmap())
+        except OSError:
+            # The journal may lack these lines, and the caller may take no more events. So no later write may trust
+            # this log: `cool` would drop coarse marks whose fine events never came.
             self.mark_everything()
-            journal.begin(self.bitmap())
+            raise
 
     def take_lines(self) -> list[Line]:
         """Take the new lines for the journal, in their order."""

@@ -16,7 +16,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, reason
@@ -94,7 +94,7 @@ class LogKeeper:
         os.write(self._stop_write, b"x")
         for thread in self._threads:
             thread.join()
-        with self.changing() as log:
+        with suppress(OSError), self.changing() as log:  # If this write fails, the coarse marks stay.
             log.cool()
         self._file.close()
         os.close(self._stop_read)
