@@ -320,6 +320,23 @@ def test_a_dump_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path,
     assert load(tmp_path / "journal", MIRROR) == newer
 
 
+@pytest.mark.parametrize(("first", "count"), [(0, 1), (1, 1), (0, 8), (5, 1), (5, 8)])
+def test_blocks_that_go_bad_before_later_lines_are_not_taken_for_torn(tmp_path: Path, first: int, count: int) -> None:
+    """Changes have relied on them. Blocks 0 to 2 are the dump."""
+    path, dumped = tmp_path / "journal", Bitmap()
+    dumped.apply(Mark(Extent(ExtentKind.INODE, b"h%d" % number), 1, False) for number in range(600))
+    with contextlib.closing(JournalFile(path, MIRROR)) as file:
+        file.begin(Bitmap())
+        file.begin(dumped)
+        for number in range(11):
+            file.append([Mark(Extent(ExtentKind.INODE, b"later%d" % number), 1, True)])
+    with path.open("r+b") as raw:
+        raw.seek(first * BLOCK_BYTES)  # the second edition is in half 0
+        raw.write(bytes(count * BLOCK_BYTES))
+    with pytest.raises(JournalDamaged, match=f"block {first} "):
+        load(path, MIRROR)
+
+
 @pytest.mark.parametrize("lost", [0, 5])
 def test_blocks_of_a_torn_dump_are_not_taken_for_those_of_a_later_edition(tmp_path: Path, lost: int) -> None:
     """A crash keeps block `lost` of a long dump from the disk. The next run writes a short dump into the same half."""

@@ -6,7 +6,8 @@ half when this one is three quarters full, or when the log needs a dump, as at e
 
 The reader takes the newest half whose dump is intact, and applies its blocks up to the first bad one. No block is
 written twice in one edition, so a write that a crash interrupts spoils only its own block. No change relied on that
-block: the changes were still waiting for it.
+block: the changes were still waiting for it. But if lines follow a bad block, the disk may have spoiled it later, after
+changes had relied on it. Then the journal counts as damaged.
 
 The writer must keep two promises. A change begins only when the block that names its extent is durable, *and all blocks
 before it*. A line that clears bits of an extent is written only when both disks have the same contents there.
@@ -14,6 +15,7 @@ before it*. A line that clears bits of an extent is written only when both disks
 
 from __future__ import annotations
 
+import itertools
 import struct
 import zlib
 from collections.abc import Callable, Iterator, Sequence
@@ -42,6 +44,8 @@ _COMPARE, _OFF = 1, 2
 """Flags of a Mark, and of an EverythingMark."""
 _LINES_BYTES = BLOCK_BYTES - _HEAD.size
 """How many bytes of lines fit into one block."""
+_MOST_BAD_BLOCKS = 8
+"""The reader looks past this many bad blocks in a row. To read on to the end of a half would delay each promotion."""
 
 
 class JournalDamaged(Exception):
@@ -90,10 +94,11 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
     """The bitmap that the file holds, and the position after its last good block.
 
     After a crash that position may hold a torn block, so the writer must begin a new edition instead of appending.
-    Raises JournalDamaged if neither half has an intact dump of this mirror.
+    Raises JournalDamaged if neither half has an intact dump of this mirror, or if lines follow a bad block.
     """
-    for half in sorted(halves, key=lambda each: _edition(mirror, each), reverse=True):
-        found = _read_half(mirror, half())
+    editions = {_edition(mirror, half()): half for half in halves}
+    for edition in sorted(editions, reverse=True):
+        found = _read_half(mirror, edition, editions[edition]())
         if found is not None:
             return found
     raise JournalDamaged("no half of the journal has an intact dump of this mirror")
@@ -111,25 +116,31 @@ def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
     return Block(position, data[:4] + struct.pack("<I", crc) + data[_CRC_END:])
 
 
-def _edition(mirror: bytes, half: Half) -> int:
-    """The edition of the half's first block; -1 if that block is bad."""
-    first = _read_block(mirror, 0, next(half(), b""))
-    return -1 if first is None else first[0].edition
+def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
+    """The edition of the half's first good block; -1 if it begins with too many bad ones."""
+    for number, data in enumerate(itertools.islice(half, _MOST_BAD_BLOCKS + 1)):
+        if block := _read_block(mirror, number, data):
+            return block[0].edition
+    return -1
 
 
-def _read_half(mirror: bytes, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
-    """The bitmap, and the position after the last good block; None if the dump is damaged."""
-    bitmap = Bitmap()
-    position: BlockPosition | None = None
+def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
+    """The bitmap, and the position after the last good block; None if the dump is torn. Raises JournalDamaged."""
+    bitmap, end, bad_in_a_row = Bitmap(), BlockPosition(edition, 0, dump_blocks=1), 0
     for number, data in enumerate(half):
         block = _read_block(mirror, number, data)
-        if block is None or (position is not None and block[0].edition != position.edition):
-            break
-        position = block[0]
-        bitmap.apply(_lines(block[1]))
-    if position is None or position.number < position.dump_blocks:
-        return None
-    return bitmap, position
+        if block is None or block[0].edition != edition:
+            bad_in_a_row += 1
+            if bad_in_a_row > _MOST_BAD_BLOCKS:
+                break
+            continue
+        bad_in_a_row = 0
+        if number == end.number:
+            end = block[0]
+            bitmap.apply(_lines(block[1]))
+        elif number >= block[0].dump_blocks:  # A dump's blocks may reach the disk in any order.
+            raise JournalDamaged(f"block {end.number} of the journal is bad, and lines follow it")
+    return (bitmap, end) if end.number >= end.dump_blocks else None
 
 
 def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition, bytes] | None:
