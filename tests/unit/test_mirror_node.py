@@ -24,6 +24,7 @@ from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
+from farmd.mirror.activitylog import journalfile
 from farmd.mirror.connection.control import KIND, Control
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.node import status as nodestatus
@@ -419,6 +420,22 @@ def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(t
         agent.primary._child, agent.primary._mounted = cast(ChildProcess, dead), True
         await agent._carry_out(MarkEverything())
         assert not agent.journal.recover(is_new=False)
+
+    asyncio.run(check())
+
+
+def test_everything_is_compared_after_a_restore_that_fails_half_way(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=FarmError("/srv/db", "no room", "Mend that")))
+
+    async def check() -> None:
+        agent = _agent(tmp_path)
+        (tmp_path / RECEIVER_FOLDER).mkdir()
+        agent.journal.clear()
+        with pytest.raises(FarmError, match="no room"):
+            await agent.restore_snapshot()
+        assert journalfile.load(agent.journal.path, MIRROR).everything
 
     asyncio.run(check())
 

@@ -328,8 +328,8 @@ class Agent:
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""
+        await self._mark_everything()  # First, because no log names what an interrupted restore has changed.
         if (record := await self.snapshot.restore()) is not None:
-            await self._mark_everything()
             self.post(on.CopyIsIntact(record, from_snapshot=True))
 
     async def _resync_peer(self, session: int) -> None:
