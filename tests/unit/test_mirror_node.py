@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -36,7 +37,7 @@ from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable
+from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable, TooManyFindings
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.status import _trouble, _troubles
 from farmd.mirror.node.worker import ChildLoop
@@ -594,6 +595,35 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
         assert not shown()
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize("path", [b"table", b"only/there"])
+@pytest.mark.parametrize("passes", [[TooManyFindings], [tuple, TimeoutError]], ids=["too many", "too slow"])
+def test_a_verify_that_cannot_look_again_keeps_what_it_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passes: list[type], path: bytes
+) -> None:
+    """What is in use must not prevent a failover, and what is at rest must."""
+    monkeypatch.setattr("farmd.mirror.node.comparisons._RECHECK_TRIES", 1)
+    found = [Difference(DifferenceKind.DATA, path, 0)]
+    outcomes = {TooManyFindings: TooManyFindings(found), tuple: (_COUNTERS, found), TimeoutError: TimeoutError()}
+
+    async def story(root: int) -> None:
+        agent = _agent(tmp_path)
+        agent.resync.root, agent.comparisons._primary = root, AsyncMock()
+
+        async def verify(after_s: int) -> str:
+            monkeypatch.setattr(agent.resync, "run_pass", AsyncMock(side_effect=[outcomes[each] for each in passes]))
+            with patch("time.time_ns", return_value=time.time_ns() + after_s * 10**9), pytest.raises(FarmError):
+                await agent.comparisons._verify(Verify(1, False))
+            return agent.resync.last_verify.trouble(in_sync=False)
+
+        assert await verify(after_s=0) == "the last verify found 0 differences, and could not compare 1 names"
+        assert await verify(after_s=100) == "the last verify found 1 differences"
+        assert await verify(after_s=0) == "the last verify found 1 differences"
+
+    (tmp_path / "table").touch()
+    with scoped(os.open(tmp_path, os.O_RDONLY)) as root:
+        asyncio.run(story(root))
 
 
 def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(

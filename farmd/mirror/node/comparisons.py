@@ -13,17 +13,27 @@ from typing import Any
 from farmd.base.errors import FarmError, PeerError, Refused, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.mirror.node.primary import PrimarySide
-from farmd.mirror.node.resync import NOT_COMPARED, PROBE_BYTES, Resync, RunningWork, changes_frozen, disk_errors
+from farmd.mirror.node.resync import (
+    NOT_COMPARED,
+    PROBE_BYTES,
+    Resync,
+    RunningWork,
+    TooManyFindings,
+    changes_frozen,
+    disk_errors,
+)
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.orders import Order, ResyncOrder, VerifyOrder
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.resync.frames import WRITE_LESS
-from farmd.mirror.resync.recheck import paths_to_recheck
+from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
 
 _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3
 """How often a verify tries to compare differing names again: under load the first try may take too long."""
+_ARRIVED_NS = 60 * 1_000_000_000
+"""A change that is this old counts as applied by the peer, in every mode of acknowledging."""
 
 
 @dataclass(slots=True)
@@ -124,11 +134,7 @@ class Comparisons:
         result = self._outcome(counters, found) | {"repaired": order.repair}
         not_compared = counters["errors"] + counters["files_changing"]
         differences = 0 if order.repair else result["differences"]
-        self._resync.last_verify.note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
-        if differences or not_compared:
-            # The memo may list a damaged file as equal. If it stayed: 1. A comparison of everything skips that file.
-            # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
-            self._resync.delete_memos()
+        self._note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
         self._post(on.VerifyEnded(order.session, differences, not_compared))
         return result
 
@@ -138,22 +144,51 @@ class Comparisons:
         A file that is being written differs for a moment. So names that differ are compared again while changes are
         frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
         """
-        counters, found = await self._compare_all(PassMode.VERIFY)
-        if not found:
-            return counters, []
-        names = paths_to_recheck(found, self._resync.root)
-        for attempt in range(1, _RECHECK_TRIES + 1):
-            try:
-                again, found = await self._recheck(epoch, names, repair=repair)
-                break
-            except TimedOut:
-                if attempt == _RECHECK_TRIES or self._repair_is_open:
-                    raise
-                await asyncio.sleep(attempt)  # applications go on meanwhile
+        began_ns, found = time.time_ns(), list[Difference]()
+        try:
+            counters, found = await self._compare_all(PassMode.VERIFY)
+            if not found:
+                return counters, []
+            again, found = await self._recheck_patiently(epoch, found, repair=repair)
+        except (TimedOut, TooManyFindings) as error:
+            await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else found, began_ns)
+            raise
         for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
             paths = [one.path for one in found if one.kind is kind]
             counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # the engine may report a name twice
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
+
+    async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
+        """These findings could not be compared again. Those that no program has changed lately are differences.
+
+        The others count as not compared. They may only be in use, so they must not prevent a failover.
+        """
+        root, since_ns = self._resync.root, began_ns - _ARRIVED_NS
+        differences = await asyncio.to_thread(
+            sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
+        )
+        if found and not self._resync.last_verify.differences:  # Only a verify that ends may take a finding back.
+            self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
+
+    def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
+        self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
+        if differences or not_compared:
+            # The memo may list a damaged file as equal. If it stayed: 1. A comparison of everything skips that file.
+            # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
+            self._resync.delete_memos()
+
+    async def _recheck_patiently(
+        self, epoch: int, found: list[Difference], *, repair: bool
+    ) -> tuple[dict[str, int], list[Difference]]:
+        names = paths_to_recheck(found, self._resync.root)
+        for attempt in range(1, _RECHECK_TRIES):
+            try:
+                return await self._recheck(epoch, names, repair=repair)
+            except TimedOut:
+                if self._repair_is_open:
+                    raise
+                await asyncio.sleep(attempt)  # applications go on meanwhile
+        return await self._recheck(epoch, names, repair=repair)
 
     async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
         self._resync.running = RunningWork(mode.name.lower())

@@ -24,7 +24,7 @@ class LastVerify:
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
         self._config, self._peer, self._file = config, peer, folder / FILE
-        self._differences = self._not_compared = 0
+        self.differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""
         with suppress(OSError, ValueError, LookupError):
@@ -41,13 +41,13 @@ class LastVerify:
     def _take(self, message: Message) -> None:
         self._read(message)
         with suppress(OSError):  # as on a full disk; this run still knows the finding
-            if self._differences or self._not_compared:
+            if self.differences or self._not_compared:
                 replace_file(self._file, json.dumps(message).encode())
             else:
                 self._file.unlink()
 
     def _read(self, message: Message) -> None:
-        self._differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
+        self.differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
         self._unreadable_on = int(message["unreadable_on"])
 
     def doubts_this_copy(self, history: History) -> bool:
@@ -60,22 +60,22 @@ class LastVerify:
 
     def _favours_copy_of(self, node: int, history: History) -> bool:
         """The copies differ, `node` began the newest generation, and its disk could read everything."""
-        return self._differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
+        return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def trouble(self, *, in_sync: bool) -> str:
         """The finding in words; "" if there is none.
 
         Advice is added only if `in_sync`, because it names verify and swap, which are refused otherwise.
         """
-        if not (self._differences or self._not_compared):
+        if not (self.differences or self._not_compared):
             return ""
-        found = f"the last verify found {self._differences} differences"
+        found = f"the last verify found {self.differences} differences"
         found += f", and could not compare {self._not_compared} names" * bool(self._not_compared)
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which copy is right: --repair and resync overwrite the secondary's"
         )
-        if self._differences:
+        if self.differences:
             step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; a handover does not"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"

@@ -54,6 +54,19 @@ class SourceUnreadable(FarmError):
     """The primary's disk answers with an error for some files, so no resync can end."""
 
 
+class TooManyFindings(FarmError):
+    """A verify has found more than its report holds. `found` has the first findings."""
+
+    def __init__(self, found: list[Difference]) -> None:
+        cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
+        step = (
+            "Verify again when less is written. If it stays so, see `dmesg` on both nodes, and find out which copy "
+            "is right: a resync overwrites the secondary's"
+        )
+        super().__init__("verify", cause, step)
+        self.found = found
+
+
 @dataclass(slots=True)
 class RunningWork:
     """A running resync or comparison, as the status shows it."""
@@ -286,12 +299,7 @@ class Resync:
                 raise _said_by_peer(answer["error"])
         found = self._found.pop(token, [])
         if answer["more"] and mode is PassMode.VERIFY:
-            cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
-            step = (
-                "Verify again when less is written. If it stays so, see `dmesg` on both nodes, and find out which copy "
-                "is right: a resync overwrites the secondary's"
-            )
-            raise FarmError("verify", cause, step)
+            raise TooManyFindings(found)
         return answer["progress"], found
 
     @asynccontextmanager

@@ -28,6 +28,17 @@ def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[byte
     return tuple(sorted(paths))
 
 
+def is_unchanged_since(root_fd: int, path: bytes, since_ns: int) -> bool:
+    """Whether the source's inode at `path` last changed before `since_ns`. For a missing name its directory counts."""
+    while True:
+        try:
+            return os.stat(path or b".", dir_fd=root_fd, follow_symlinks=False).st_ctime_ns < since_ns
+        except OSError as error:
+            if not (path and isinstance(error, FileNotFoundError)):
+                return False
+            path = os.path.dirname(path)
+
+
 def _is_directory(root_fd: int, path: bytes) -> bool:
     try:
         return stat.S_ISDIR(os.stat(path, dir_fd=root_fd, follow_symlinks=False).st_mode)
