@@ -284,7 +284,8 @@ void *peer_clock(void *context)
 	struct timespec pause = {0, 50000000};
 
 	prctl(PR_SET_NAME, "mirror-clock");
-	for (int ticks = 0; !atomic_load(&fs->stopping); ticks++) {
+	// Goes on after the unmount: the last checkpoint must not wait for ever for the peer.
+	for (int ticks = 0; !atomic_load(&fs->leaving); ticks++) {
 		nanosleep(&pause, NULL);
 		watch_peer(fs);
 		if (ticks % 20 == 0)

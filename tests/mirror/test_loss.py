@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import select
+import signal
 import subprocess
 import threading
 import time
@@ -353,3 +354,15 @@ def test_a_primary_that_ends_by_force_still_hands_over() -> None:
             with pytest.raises(OSError, match="not connected"):
                 file.write(b"after")
         assert (pair.copy / "open").read_bytes() == b"before"
+
+
+def test_a_peer_that_stalls_in_the_last_checkpoint_is_lost_after_its_time() -> None:
+    with Pair(peer_ms=1000) as pair:
+        pair.join()
+        pair.primary.do("unmount", keep=True)
+        os.kill(pair.secondary.process.pid, signal.SIGSTOP)
+        try:
+            pair.primary.do("checkpoint")
+            assert pair.primary.wait_for_any("checkpoint", "checkpoint-failed")["type"] == "checkpoint-failed"
+        finally:
+            os.kill(pair.secondary.process.pid, signal.SIGCONT)

@@ -56,7 +56,15 @@ from farmd.mirror.protocol.commands import (
     Verify,
 )
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.events import Event, Ordered, PeerConnected, PeerSaid, Recovered, ServingEnded
+from farmd.mirror.protocol.events import (
+    CheckpointEnded,
+    Event,
+    Ordered,
+    PeerConnected,
+    PeerSaid,
+    Recovered,
+    ServingEnded,
+)
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
 from farmd.mirror.protocol.orders import GiveUp, Order, Promote, Stop
@@ -264,6 +272,20 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
 
 
 @pytest.mark.root
+def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
+    """The directory is unmounted by then: to drop the peer would leave nobody primary."""
+    events: list[Event] = []
+
+    async def check() -> None:
+        side = _agent(tmp_path).primary
+        side._post, side._child, side._config = events.append, AsyncMock(), replace(CONFIG, peer_timeout_s=0.001)
+        asyncio.get_running_loop().call_later(0.2, side._long_orders.end, {"type": "checkpoint"})
+        await side.checkpoint(1)
+
+    asyncio.run(check())
+    assert events == [CheckpointEnded(1)]
+
+
 def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
     """After an upgrade of the package the old ones are gone, and the child may be the next primary's data path."""
 

@@ -257,17 +257,19 @@ class PrimarySide:
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both copies to their disks and post CheckpointEnded. If that fails or takes too long, drop the peer."""
+        """Sync both copies to their disks and post CheckpointEnded. If that fails, drop the peer.
+
+        No time limit is needed here: the data path watches the peer's disk, and `hangingdisk` watches this one.
+        """
         if self._child is None:
             return
         try:
             ended = self._long_orders.begin("checkpoint")
             await self._child.do("checkpoint")
-            async with asyncio.timeout(2 * self._config.peer_timeout_s):
-                await ended
+            await ended
             self._post(CheckpointEnded(session))
-        except (TimeoutError, FarmError) as error:
-            self._peer.drop(f"the last checkpoint did not end ({error!r})")
+        except FarmError as error:
+            self._peer.drop(f"the last checkpoint failed: {error.cause}")
 
     async def may_forget(self, number: int) -> None:
         """Let the activity log forget what the sync with this number has brought to both disks."""
