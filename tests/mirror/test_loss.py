@@ -65,6 +65,12 @@ def test_a_lost_peer_holds_writers_until_the_decision_to_go_alone(pair: Pair) ->
     assert (pair.mount / "after").read_bytes() == b"written"
 
 
+def test_a_decision_to_go_alone_that_comes_after_the_peer_is_back_changes_nothing(pair: Pair) -> None:
+    """The agent hears of the attached stream a moment later. It would step down if the order failed."""
+    pair.primary.do("go-alone")
+    assert pair.primary.do("stats")["stats"]["state"] == "paired"
+
+
 def test_what_only_this_node_has_is_counted(pair: Pair) -> None:
     (pair.mount / "file").write_bytes(bytes(4 << 20))
     pair.primary.do("checkpoint")

@@ -196,9 +196,12 @@ class MirrorFileSystem:
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
-        """Acknowledge changes without the peer, also those that wait for it now. Only after the arbiter agreed."""
-        step = "The peer is still there: detach it first. Or this node has stepped down."
-        self._check(self._lib.mirror_go_alone(self._fs), "go alone", step)
+        """Acknowledge changes without the peer, also those that wait for it now. Only after the arbiter agreed.
+
+        Does nothing while a peer is attached: a resync may attach one just before the arbiter's answer comes.
+        """
+        if (code := self._lib.mirror_go_alone(self._fs)) != -errno.EISCONN:
+            self._check(code, "go alone", "This node has stepped down.")
 
     def refuse(self) -> None:
         """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file."""
