@@ -228,7 +228,9 @@ int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
 	int keeps = plan->id.low || plan->id.high; // a reporting pass uses a memo, but writes none
 
 	clock_gettime(CLOCK_REALTIME_COARSE, &clock);
-	memo->before_ns = clock.tv_sec * 1000000000ll + clock.tv_nsec - SLACK_NS;
+	int64_t now_ns = clock.tv_sec * 1000000000ll + clock.tv_nsec, settled_ns = run->options->settled_ns;
+
+	memo->before_ns = (settled_ns && settled_ns < now_ns ? settled_ns : now_ns) - SLACK_NS;
 	if (is_source && keeps && (errno = -parts_sync(&run->parts)))
 		return run_fail(run, errno, "the file system to copy from cannot be synced to its disk: %s",
 				strerror(errno));

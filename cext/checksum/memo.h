@@ -16,6 +16,8 @@
 //   the run itself has written. That is safe because nothing else writes to the target during a run, and a run
 //   that commits its memo waits for SLACK_NS after its last change. If a run has written and does not commit, no
 //   program may use the target's copy. So only the next run writes to it.
+// - A write moves ctime first, and may copy its data much later. So a source that is in use notes only what changed
+//   at least SLACK_NS before `settled_ns` (api.h).
 // - A store through a shared mapping moves ctime only if the page was clean. So the source first calls syncfs, which
 //   makes pages clean and write-protected: the next store moves ctime. Only file systems that do this are trusted
 //   (TRUSTED in memo.c), not tmpfs, network or FUSE file systems.

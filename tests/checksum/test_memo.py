@@ -69,6 +69,17 @@ def test_one_changed_file_alone_is_read(pair: tuple[Path, Path]) -> None:
     assert differences(*pair) == []
 
 
+def test_a_file_whose_write_may_be_under_way_is_read_again(pair: tuple[Path, Path]) -> None:
+    """Its data may come after this pass has read it, and its ctime would not move again."""
+    source, target = pair
+    settled_ns = time.time_ns()
+    (source / "f3").write_bytes(os.urandom(SIZE))
+    time.sleep(0.1)
+    run(source, target, Options(target, reads=Reads.QUICK, settled_ns=settled_ns), source.parent / "memo")
+    assert 0 < quick(pair).progress.bytes_hashed <= 3 * SIZE
+    assert quick(pair).progress.bytes_hashed == 0
+
+
 def quick_while(pair: tuple[Path, Path], act: Callable[[bytes], object]) -> Outcome:
     """`act` sees each piece that the source sends before the target does: so it acts between a list and its files."""
 

@@ -660,6 +660,27 @@ def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
     asyncio.run(story())
 
 
+def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    frozen_ns: list[int] = []
+
+    async def run_pass(*_: object, settled_ns: int, **__: object) -> object:
+        is_frozen = primary.freeze.await_count > primary.thaw.await_count
+        assert is_frozen or 0 < settled_ns <= frozen_ns[-1]
+        return _COUNTERS, []
+
+    async def story() -> None:
+        resync = _agent(tmp_path).resync
+        monkeypatch.setattr(resync, "run_pass", run_pass)
+        monkeypatch.setattr(resync, "attach_stream", AsyncMock())
+        await resync.run(primary, 1)
+
+    primary = AsyncMock()
+    primary.freeze.side_effect = lambda: frozen_ns.append(time.time_ns())
+    asyncio.run(story())
+
+
 def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
     async def story() -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:

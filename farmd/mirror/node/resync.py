@@ -205,8 +205,11 @@ class Resync:
         self.running = work = RunningWork("resync")
         try:
             for _ in range(_MOST_PASSES):
+                settled_ns = time.time_ns()
+                async with changes_frozen(primary):
+                    pass  # The writes that were under way have ended: see `memo.h`.
                 began = time.monotonic()
-                await self._copying_pass(work, self._rate)
+                await self._copying_pass(work, self._rate, settled_ns)
                 if time.monotonic() - began < _QUICK_S:
                     break
             async with changes_frozen(primary):
@@ -259,8 +262,10 @@ class Resync:
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
             await primary.attach(sock, token, epoch)
 
-    async def _copying_pass(self, work: RunningWork, rate: int) -> tuple[dict[str, int], list[Difference]]:
-        counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate)
+    async def _copying_pass(
+        self, work: RunningWork, rate: int, settled_ns: int = 0
+    ) -> tuple[dict[str, int], list[Difference]]:
+        counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate, settled_ns=settled_ns)
         work.passes += 1
         work.pass_began = time.monotonic()
         work.bytes_moved += counters["bytes_differing"]
@@ -268,7 +273,7 @@ class Resync:
         return counters, found
 
     async def run_pass(
-        self, mode: PassMode, reads: Reads, *, rate: int = 0, only: tuple[bytes, ...] | None = None
+        self, mode: PassMode, reads: Reads, *, rate: int = 0, only: tuple[bytes, ...] | None = None, settled_ns: int = 0
     ) -> tuple[dict[str, int], list[Difference]]:
         """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
         token = _token()
@@ -284,7 +289,7 @@ class Resync:
             sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
             options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
-            options = replace(options, name=", ".join(map(str, self.config.paths)))
+            options = replace(options, name=", ".join(map(str, self.config.paths)), settled_ns=settled_ns)
             checksum_pass = self._checksum_pass = ChecksumPass(options)
             name = node_name(self.config.other)
             try:

@@ -89,6 +89,8 @@ class Options:
     excluded: tuple[str, ...] = ()
     from_disk: bool = False
     """Read contents from the disk itself. The page cache would also show data that the disk failed to write."""
+    settled_ns: int = 0
+    """Every write to the source that began before this `time.time_ns()` has ended. 0: none is under way."""
     before: Path | None = None
     """The file with the node's record from before the resync (`CopySnapshot.before`). It need not exist.
 
@@ -232,6 +234,7 @@ class ChecksumRun:
             "resume": options.resume,
             "probe_bytes": options.probe_bytes,
             "from_disk": options.from_disk,
+            "settled_ns": options.settled_ns,
             "only": ffi.NULL if options.only is None else only,
             "only_bytes": len(only),
         }
