@@ -31,7 +31,8 @@ def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time."""
     if draft.module:
         return _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
-    if any(one.kind == "member.failed" and one.member in draft.nodes for one in moments):
+    # The events of a node that was removed since have no name any more.
+    if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments)
     return _host(draft, moments)
 

@@ -68,6 +68,14 @@ def test_a_dead_application_has_one_story_that_begins_with_its_cause() -> None:
     assert (told.waited_ms, told.needs_help) == (19, False)
 
 
+def test_the_story_of_a_lost_node_outlasts_its_removal() -> None:
+    failed = [event(7, 100, "member.failed", "node3 failed", member=2)]
+    book, _ = hear("node1", failed)
+    moments = moments_of("node1", failed, replace(NAMES, nodes={0: "node1", 1: "node2"}))
+
+    assert tell(book.drafts[0], moments).text == "node3 fell silent."
+
+
 def test_a_restart_knows_more_than_the_first_bad_look() -> None:
     look = event(6, 99, "module.share", module="web", cause="nginx is deactivating", serves=False)
     book, moments = hear("node1", [look, *KILLED])
