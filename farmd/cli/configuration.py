@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -169,26 +169,36 @@ def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     if session.json:
         say_json(answer.raw)
     elif confirm_s:
-        say(f"in force; {_undoing(answer.data['difference'], confirm_s)}")
+        say(_fate(wait_in_force(session, made), made, answer.data["difference"]))
     elif answer.data["difference"]:
         say("in force")
     return made
 
 
-def _undoing(difference: str, confirm_s: int) -> str:
+def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
+    """How things stand `now` with revision `made`. Its time for a confirmation began before it came into force."""
+    if (newest := now["revision"])["number"] > made:
+        return f"revision {newest['number']} has followed it already: {newest['why']}"
+    left_s = now.get("confirm_left_s", newest["confirm_s"])  # The previous release does not say it.
+    return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
+
+
+def _undoing(difference: str, left_s: int) -> str:
     """What happens to a change that nobody confirms."""
     from farmd.revisions.files import KEYS
 
     lines = difference.splitlines()
     keys = [name for name in KEYS if f"{name}: changed" in lines]
     what = f"the new {listed(keys)} will stay in any case; any other change" if keys else "it"
-    return f"{what} is taken back in {confirm_s} s unless you run `farmctl confirm`"
+    return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
 
 
-def wait_in_force(session: Session, made: int) -> None:
-    """Wait until revision `made` is in force here. farmd starts again meanwhile, as after a reload."""
+def wait_in_force(session: Session, made: int) -> Mapping[str, Any]:
+    """Wait until revision `made` is in force here; farmd starts again meanwhile. Returns its configuration then."""
+    now: Mapping[str, Any] = {}
 
     def is_settled() -> bool:
+        nonlocal now
         now = session.client().configuration().data
         number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
         return bool(number > made or (number == made and now["is_in_force"]))
@@ -197,6 +207,7 @@ def wait_in_force(session: Session, made: int) -> None:
         is_late = not wait_until(is_settled, _IN_FORCE_S)
     if is_late:
         raise not_in_force(session, "the configuration", f"revision {made} is not in force after {_IN_FORCE_S:.0f} s")
+    return now
 
 
 def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
