@@ -27,7 +27,7 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, check_web
+from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_reached, check_roll
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
@@ -37,7 +37,7 @@ from farmd.model.nodes import NodeId
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.changelock import ChangeLock, check_majority, check_taken, has_majority, overtaken
+from farmd.revisions.changelock import LOCK_NS, ChangeLock, check_confirmed, check_taken, has_majority, overtaken
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
 
@@ -89,11 +89,8 @@ class ConfigurationKeeper:
         """
         self.farm_toml = farm_toml
         self.archive = RevisionArchive(state_dir)
-        self._state_dir = state_dir
-        self._tell = tell
-        self._reload = reload
+        self._state_dir, self._tell, self._reload, self._examine = state_dir, tell, reload, examine
         self.ask = ask
-        self._examine = examine
         self.heard: HeardNodes | None = None
         self._lock = ChangeLock()
         self.exclusion = ""
@@ -140,17 +137,20 @@ class ConfigurationKeeper:
         *,
         alone: bool = False,
         is_join: bool = False,
+        is_verdict: bool = False,
         confirm_s: int = 0,
         content: MirrorContent = NO_CONTENT,
     ) -> Changed:
         """Make the next revision on all servers. `make` derives its files from `basis`.
 
         Refused if another server has something newer, or without a majority unless `alone`.
-        `is_join`: the new member has just called, so it exists.
+        `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
             old, basis = await asyncio.to_thread(self.newest), await asyncio.to_thread(self.basis)
+            if not is_verdict:
+                check_confirmed(old)
             # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
             files, why = await asyncio.to_thread(make, basis)
             if old.number and old.files == basis.files == files and not old.confirm_s:
@@ -319,15 +319,15 @@ class ConfigurationKeeper:
     async def _get_majority(
         self, asked: Sequence[Member], before: FarmConfig, me: NodeId, old: Revision, new: Revision, alone: bool
     ) -> set[NodeId]:
+        until_ns = boot_ns() + LOCK_NS * 2 // 3  # Soon after that, the first locks run out.
         agreed = await self._get_locks(asked, me, old, new)
         for _ in range(0 if alone else _TRIES):
-            if has_majority(before.voters, agreed):
+            if has_majority(before.voters, agreed) or boot_ns() > until_ns:
                 break
             await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
             agreed |= await self._get_locks([one for one in asked if one.id not in agreed], me, old, new)
         if not alone:
-            await check_web(before, agreed, self.heard)
-        check_majority(before.voters, agreed, alone)
+            await check_reached(before, asked, agreed, self.heard)
         return agreed
 
     async def _get_locks(self, members: Sequence[Member], me: NodeId, old: Revision, new: Revision) -> set[NodeId]:

@@ -35,7 +35,7 @@ from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
 from farmd.model.view import View
 from farmd.revisions import folder, rekeying
-from farmd.revisions.changelock import overtaken
+from farmd.revisions.changelock import check_confirmed, overtaken
 from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
 from farmd.revisions.rekeying import KeyStep
 from farmd.revisions.revision import Revision, RevisionRank
@@ -140,6 +140,7 @@ class ConfigurationApi(Part):
         files = (await asyncio.to_thread(self._keeper.basis)).files
         about = await asyncio.to_thread(self._keeper.archive.summary, newest)
         known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        known["confirm_left_s"] = await asyncio.to_thread(self._keeper.confirm_left_s)
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
@@ -202,7 +203,10 @@ class ConfigurationApi(Part):
             changes = self._changes(old.files, files) if files != old.files else ""
             return files, why
 
-        made = await self._keeper.change(make, by, alone=alone, confirm_s=confirm_s, content=content)
+        is_verdict = body.value("confirm", bool, default=False) or body.optional("revision", int) is not None
+        made = await self._keeper.change(
+            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
+        )
         if made.new == made.old:
             return _said(made.new, self._nothing_new(made.new), "")
         text = f"revision {made.new.number} is on all servers"
@@ -222,6 +226,8 @@ class ConfigurationApi(Part):
         """Check what `_change` would make, and say what it changes."""
         body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on"}, most_bytes=_MOST_BYTES)
         newest = await asyncio.to_thread(self._keeper.basis)
+        if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
+            check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
         files, _ = await asyncio.to_thread(self._proposed, body, newest, await self._view())
         changes = await asyncio.to_thread(self._changes, newest.files, files)
         return _said(newest, "this is what would change", changes) | {"files": edited(newest.files, files)}

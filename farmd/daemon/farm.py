@@ -35,7 +35,7 @@ from farmd.daemon.misfits import lacking_flood
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
-from farmd.daemon.refusals import refuse_dark_weights
+from farmd.daemon.refusals import refuse_dark_restart, refuse_dark_weights
 from farmd.daemon.registers import Registers
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus
@@ -207,7 +207,9 @@ class LocalFarm:
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
             cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
             raise Refused(str(newest.config.key_file), cause, KEY_BACK)
-        if there.get(self._config.me.id) and fingerprint(newest.config) != fingerprint(self._config):
+        if needs_engine := fingerprint(newest.config) != fingerprint(self._config):
+            refuse_dark_restart(self._config, [self._config.me.name], there)
+        if needs_engine and there.get(self._config.me.id):
             cause = "this node would leave the farm and join again, which resets its connections"
             step = (
                 "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl diff` and `farmctl apply`"

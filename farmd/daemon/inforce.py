@@ -22,22 +22,24 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint, needing_new_engine
 from farmd.cluster.protocol.binary import read_roll
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.daemon.misfits import address_faults, raise_if_new
+from farmd.daemon.refusals import refuse_dark_restart
 from farmd.host import addresses, interfaces
 from farmd.joining.caller import only_heard
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.changelock import has_majority
-from farmd.revisions.files import FARM_KEY, ClusterFiles
+from farmd.revisions.changelock import check_majority, has_majority
+from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
 from farmd.revisions.revision import RevisionRank
 
 KEY_BACK = "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`"
+_READINGS = 5
 
 
 @dataclass(slots=True)
@@ -83,8 +85,24 @@ class LocalConfigs:
         return {"terms": [one.engine_config.encode() for one in known], "keys": self.newest.ring.render()}
 
 
-def reloaded(configs: LocalConfigs, archive: RevisionArchive) -> dict[RevisionRank, ClusterFiles]:
-    """This server's files by the rank of its newest revision, if they are in force and that revision is not.
+def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
+    """The configuration at `path`, and the `folder.snapshot` of the very files that it came from. Raises ConfigError.
+
+    Somebody may edit the files meanwhile. So they count when they are the same before and after they were loaded.
+    """
+    files = None
+    for _ in range(_READINGS):  # A module may write into its own folder all the time.
+        newest = KeyedConfig.load(path)
+        before, files = files, folder.snapshot(newest.config)
+        if files == before:
+            break
+    return newest, files
+
+
+def reloaded(
+    configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
+) -> dict[RevisionRank, ClusterFiles]:
+    """The loaded `files` by the rank of the newest revision, if they are in force and that revision is not.
 
     That is so after `farmctl reload` on all servers. A change that began with the revision would undo the reload.
     """
@@ -93,7 +111,7 @@ def reloaded(configs: LocalConfigs, archive: RevisionArchive) -> dict[RevisionRa
         return {}
     path, applied = here.config.path, known.revision.files
     with suppress(FarmError):
-        if (files := folder.read(here.config)) != applied:
+        if files and (files := replace(files, farm_toml=shared(files.farm_toml))) != applied:
             ring = KeyRing.parse(applied.keys[FARM_KEY], path)
             if KeyedConfig(folder.check(applied, path), ring).id != here.id:
                 return {known.revision.rank: files}
@@ -172,26 +190,35 @@ async def check_agreed(
     before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes | None
 ) -> None:
     """Refused if the change needs more servers than those that agreed, though these are a majority."""
-    _check_newcomers(before, after, agreed)
-    if heard is None or not needing_new_engine(before, after):
+    there = set(await heard() if heard else ())
+    _check_voters(before, after, agreed, there)
+    if not (again := needing_new_engine(before, after)):
         return
+    refuse_dark_restart(before, again, there | {before.me.id} if there else agreed)
     # An old engine without its farmd would keep the old configuration in force, and the new engines out of the farm.
-    mute = set(await heard()) - set(agreed)
+    mute = there - set(agreed)
     if names := [member.name for member in after.members if member.id in mute]:
         cause = f"it needs new engines, but on {listed(names)} the engine runs and farmd does not answer"
         raise Refused("this change", cause, "Start farmd there, or switch that server off. Then apply the change again")
 
 
-def _check_newcomers(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
-    """Refused if the servers that agreed are no majority of the new voters: they could not take the change back."""
-    new = [member.name for member in after.members if member.id in after.voters - before.voters]
-    if new and not has_majority(after.voters, agreed):
+def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: Collection[NodeId]) -> None:
+    """Refused if the servers that answer are no majority of the new voters: they could not take the change back."""
+    if has_majority(after.voters, agreed):
+        return
+    known = {member.id for member in before.members}
+    if new := [member.name for member in after.members if member.id in after.voters - known]:
         cause = f"with {listed(new)}, the servers that answer now are no majority of the {len(after.voters)} voters"
         step = (
             "Take the new [[member]] tables out of farm.toml, and add each server with `farmctl invite`. "
             "If you set the new servers up by hand, add --alone"
         )
         raise Refused("this change", cause, step)
+    there = {*agreed, *heard}  # A farmd may be restarting after the last change.
+    if not has_majority(after.voters, there):
+        away = listed([member.name for member in after.members if member.id in after.voters - there])
+        cause = f"without {away}, the servers that answer now are no majority of the new voters"
+        raise Refused("this change", cause, f"Bring {away} back first, or name other `voters` in farm.toml")
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:
@@ -214,10 +241,22 @@ HeardNodes = Callable[[], Awaitable[Collection[NodeId]]]
 """Returns the members whose heartbeats come."""
 
 
-async def check_web(config: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes | None) -> None:
-    """Refused if a majority lacks only servers that run, but did not answer. `--alone` would be bad advice then."""
-    if heard is None or has_majority(config.voters, agreed):
+async def check_reached(
+    config: FarmConfig, asked: Collection[Member], agreed: Collection[NodeId], heard: HeardNodes | None
+) -> None:
+    """Refused unless a majority of the voters has agreed. If enough of them run, `--alone` would be bad advice."""
+    if has_majority(config.voters, agreed):
         return
-    mute = set(await heard()) - set(agreed)
-    if has_majority(config.voters, {*agreed, *mute}):
-        raise only_heard("the configuration", [one.name for one in config.members if one.id in mute])
+    there = {*agreed, *(await heard() if heard else ())}
+    mute = [one for one in asked if one.id in there - set(agreed)]
+    if has_majority(config.voters, {*agreed, *(one.id for one in mute)}):
+        raise only_heard("the configuration", [one.name for one in mute])
+    if has_majority(config.voters, there):
+        unasked = listed([one.name for one in config.members if one.id in config.voters and one not in asked])
+        away = listed([one.name for one in asked if one.id in config.voters - there])
+        cause = (
+            f"without {away}, no majority of the voters can agree: "
+            f"a server that is removed or gets another number ({unasked}) has no vote in that"
+        )
+        raise Refused("this change", cause, f"Bring {away} back first. `farmctl replace NODE` replaces a lost server")
+    check_majority(config.voters, agreed)

@@ -33,7 +33,7 @@ from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, reloaded, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import address_faults, lacking_flood
 from farmd.daemon.openid import OpenIdDesk
@@ -52,7 +52,7 @@ from farmd.model.nodes import Role
 from farmd.model.view import NO_CONFIG
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import FARM_KEY
+from farmd.revisions.files import FARM_KEY, ClusterFiles
 
 EXIT_FAILED = 1
 EXIT_CONFIG = 9
@@ -123,8 +123,8 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
-    newest, told = _load(arguments)
-    config, files = newest.config, folder.snapshot(newest.config)  # Somebody may edit them during the set-up.
+    newest, files, told = _load(arguments)  # From here on, somebody may have edited the files on the disk.
+    config = newest.config
     if config.filters:
         refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
@@ -167,14 +167,14 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
-        keeper.reloaded = reloaded(configs, keeper.archive)
+        keeper.reloaded = reloaded(configs, keeper.archive, files)
         keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
 
 
-def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
-    """Load the configuration. Raises ConfigError.
+def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | None, str]:
+    """Load the configuration, with the files that it came from. Raises ConfigError.
 
     If the files hold an edit that is invalid or would take this server out of its farm, go back to the files with which
     farmd last came up. The returned text then says what was done with the edit. Files that a reload has just checked
@@ -186,24 +186,25 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, str]:
         folder.finish(path, archive)
     except FarmError as error:
         log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
-    newest, checked = None, archive.take_checked() if arguments.as_ordered else None
+    newest, files, checked = None, None, archive.take_checked() if arguments.as_ordered else None
     with suppress(FarmError):
-        newest = KeyedConfig.load(path)
+        newest, files = load_files(path)
     if checked is not None:
-        if newest is not None and folder.snapshot(newest.config) == checked:
-            return newest, ""
+        if newest is not None and files == checked:
+            return newest, files, ""
         with suppress(OSError):
             archive.set_used(checked)
     try:
-        newest = newest or KeyedConfig.load(path)
+        if newest is None:
+            newest, files = load_files(path)
         _check_edit(archive, newest)
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
-                return KeyedConfig.load(path), f"{error}. {edit}"
+                return *load_files(path), f"{error}. {edit}"
         if newest is None:
             raise
-    return newest, ""
+    return newest, files, ""
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:

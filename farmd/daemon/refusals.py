@@ -3,15 +3,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from farmd.base.errors import Refused
+from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.model.nodes import SILENT, NodeId
 from farmd.model.view import View
+from farmd.revisions.changelock import has_majority
 
 
 def refuse_dark_groups(
@@ -78,17 +80,20 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
 
 
 def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -> None:
-    """Refuse the configuration `after` if it gives the weight 0 to the last nodes that serve a group.
+    """Refuse the configuration `after` if the last nodes that serve a group get the weight 0, or are no nodes in it.
 
     `view` is a view under the configuration `now`. Without one, nothing is refused.
     """
     places = {group.name: group.index for group in after.groups if group.name not in after.single}
+    stay = {member.name for member in after.nodes}
+    gone = {member.id: 0 for member in now.nodes if member.name not in stay}
     for group in now.groups:
         if view is None or group.name not in places:
             continue
         table, weights = bytearray(view.weights[group.index]), list(view.weights)
-        for node, weight in after.weights[places[group.name]].items():
-            if weight != now.weights[group.index].get(node):  # Otherwise what `farmctl weight` has set stands.
+        for node, weight in (gone | after.weights[places[group.name]]).items():
+            # Otherwise what `farmctl weight` has set stands.
+            if node in gone or weight != now.weights[group.index].get(node):
                 table[node] = weight
         weights[group.index] = bytes(table)
         serves = [
@@ -96,8 +101,22 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
             for one in (view, replace(view, weights=tuple(weights)))
         ]
         if serves == [True, False]:
-            cause = f"with its weights no node would serve group {group.name}, as the others are drained or away"
+            cause = f"no node would serve group {group.name}, as the others are drained, away or have the weight 0"
             raise Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+
+
+def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
+    """Refuse new engines for the members `names` if the farm has a majority only with them, as other voters are away.
+
+    If the farm would need them with all voters there, too, waiting would not help.
+    """
+    voters = config.voters
+    others = voters - {member.id for member in config.members if member.name in names}
+    if has_majority(voters, heard) and has_majority(voters, others) and not has_majority(voters, others & set(heard)):
+        away = listed([member.name for member in config.members if member.id in others - set(heard)])
+        cause = f"{listed(names)} would leave the farm and join again, and without {away} nobody would serve meanwhile"
+        step = f"Bring {away} back first. To accept that pause, use `farmctl apply` or `rollback` with --alone"
+        raise Refused("this change", cause, step)
 
 
 def _step(config: FarmConfig, group: str) -> str:

@@ -25,7 +25,7 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, ServerConfig
 from farmd.daemon import api
 from farmd.daemon.eventlog import EventLog
-from farmd.daemon.inforce import check_node_table
+from farmd.daemon.inforce import check_node_table, load_files
 from farmd.daemon.part import Part
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.host.launch import Launcher, SystemdUnits
@@ -160,8 +160,7 @@ class Daemon:
         Raises FarmError if the files are not valid; nothing changes then.
         """
         try:
-            newest = None if farmfile.without_farm(self._config_path) else KeyedConfig.load(self._config_path)
-            files = None if newest is None else snapshot(newest.config)
+            newest, files = (None, None) if farmfile.without_farm(self._config_path) else load_files(self._config_path)
             if self.farm is not None:
                 if newest is None:
                     cause = "it names no farm any more, and this server is in one"

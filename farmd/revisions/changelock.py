@@ -62,17 +62,25 @@ def overtaken(newest: Revision) -> Refused:
     return Refused("the configuration", cause, "See that change with `farmctl history`; then apply your change again")
 
 
+def check_confirmed(newest: Revision) -> None:
+    """Refused while `newest` waits for its confirmation: any revision that follows it would cancel its undo."""
+    if newest.confirm_s:
+        cause = f"revision {newest.number}, by {newest.made_by}, is not confirmed yet ({newest.why})"
+        step = "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then order your change again"
+        raise Refused("the configuration", cause, step)
+
+
 def has_majority(voters: Set[NodeId | str], agreed: Collection[NodeId | str]) -> bool:
     """Whether more than half of the voters are among `agreed`; both by number, or both by name."""
     return 2 * len(voters & set(agreed)) > len(voters)
 
 
-def check_majority(voters: Voters, agreed: Collection[NodeId], alone: bool) -> None:
-    """Refused unless a majority of the voters has agreed, or the administrator takes the risk."""
-    if has_majority(voters, agreed) or alone:
+def check_majority(voters: Voters, agreed: Collection[NodeId]) -> None:
+    """Refused unless a majority of the voters has agreed."""
+    if has_majority(voters, agreed):
         return
     here = len(voters & set(agreed))
-    cause = f"only {here} of {len(voters)} voters can be reached, and the others may be changing it too"
+    cause = f"only {here} of {len(voters)} voters in farm.toml can be reached, and the others may be changing it too"
     step = (
         "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. "
         "If farm.toml names servers that never existed, delete them there and run `farmctl apply --alone`"

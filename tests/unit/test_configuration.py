@@ -436,7 +436,7 @@ def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPa
     files = cluster.with_vip("node0", "192.0.2.102")
     asyncio.run(cluster.change("node0", files, "ops", "a test", confirm_s=60))
 
-    asyncio.run(cluster.change("node1", files, "ops", "confirmed"))
+    asyncio.run(cluster.change("node1", files, "ops", "confirmed", is_verdict=True))
     monkeypatch.setattr("farmd.daemon.configuration.time.time", lambda: 4e9)
     for one in cluster.keepers.values():
         asyncio.run(one.take_back_unconfirmed())

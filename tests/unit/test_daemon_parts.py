@@ -154,8 +154,11 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
     path.write_text(text)
     elsewhere = KeyedConfig(replace(known.config, pin_dir=tmp_path / "other"), known.ring)
     with pytest.raises(Refused, match="resets its connections"):
-        farm.check(elsewhere, {0: 1, 1: 0})
-    farm.check(elsewhere, {0: 0, 1: 1})
+        farm.check(elsewhere, {0: 1, 1: 0, 2: 0})
+    farm.check(elsewhere, {0: 0, 1: 1, 2: 0})
+    with pytest.raises(Refused, match="without node3 nobody would serve"):
+        farm.check(elsewhere, {0: 0, 1: 1})
+    farm.check(elsewhere, {0: 0})  # Nobody serves before it, either.
 
 
 def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
@@ -193,7 +196,7 @@ def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(tmp_path: P
     without(path, 1, 2)
     edited = path.read_text()
 
-    newest, told = main._load(arguments)
+    newest, _, told = main._load(arguments)
 
     assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
     assert "without node2 and node3 too few voters" in told

@@ -10,9 +10,9 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farmconfig import Profile
+from farmd.config.farmconfig import Member, Profile
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_weights
-from farmd.model.nodes import MemberState, NodeId
+from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.view import weights_table
 from tests.unit import farms
 
@@ -35,6 +35,17 @@ def test_a_configuration_may_not_give_the_last_serving_node_the_weight_0() -> No
     refuse_dark_weights(FARM, after, farms.view(drained=frozenset(farms.NODES)))  # Nobody serves before it, either.
     with pytest.raises(Refused, match="no node would serve group"):
         refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO, THREE})))
+
+
+@pytest.mark.parametrize("first", [(), (replace(FARM.members[0], role=Role.WITNESS),)], ids=["deleted", "witness"])
+def test_the_last_serving_node_stays_a_node(first: tuple[Member, ...]) -> None:
+    others = {TWO: 100, THREE: 100}
+    after = replace(FARM, members=(*first, *FARM.members[1:]), weights=(others, others))
+    refuse_dark_weights(FARM, after, farms.view(drained=frozenset({TWO})))
+    weightless = replace(farms.view(), weights=(weights_table({ONE: 100}),) * 2)
+    for view in (farms.view(drained=frozenset({TWO, THREE})), weightless):
+        with pytest.raises(Refused, match="no node would serve group"):
+            refuse_dark_weights(FARM, after, view)
 
 
 def test_one_of_three_may_go() -> None:

@@ -1,21 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changes that `farmctl apply` refuses because the farm would stop serving on the way."""
+"""Changes that `farmctl apply` refuses because the farm would stop serving on the way, or lose its way back."""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import AsyncMock
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import Refused
+from farmd.base.errors import PeerError, Refused
+from farmd.cli import configuration
 from farmd.config.keyring import KeyRing
 from farmd.daemon.apirequest import Body
 from farmd.revisions import folder
+from farmd.revisions.changelock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
-from tests.unit.test_configuration import Cluster, api_of
+from tests.unit.test_configuration import Cluster, Newcomer, api_of, members
 
 
 def started(home: Path, count: int = 3) -> Cluster:
@@ -78,3 +81,112 @@ def test_no_new_engines_while_an_old_one_runs_without_its_farmd(tmp_path: Path) 
     assert cluster.files("node1") == files
     keeper.heard = AsyncMock(return_value=[1])
     assert asyncio.run(cluster.change("node0", external, "ops", "node2 is off"))[1] == ["node2"]
+
+
+def edit(cluster: Cluster, old: str, new: str, **how: bool) -> int:
+    """Apply farm.toml with this edit on node0. The number of the revision."""
+    files = cluster.files("node0")
+    files = replace(files, farm_toml=files.farm_toml.replace(old, new))
+    return asyncio.run(cluster.change("node0", files, "ops", "a test", **how))[0].number
+
+
+def without_node1(home: Path, count: int = 3) -> Cluster:
+    cluster = started(home, count)
+    cluster.away = {"node1"}
+    cluster.keepers["node0"].heard = AsyncMock(return_value=set(range(count)) - {1})
+    return cluster
+
+
+WITNESS = "number = 2\n", 'number = 2\nrole = "witness"\n'
+
+
+def test_no_new_engine_for_a_voter_that_the_majority_needs_while_another_is_away(tmp_path: Path) -> None:
+    cluster = without_node1(tmp_path)
+    with pytest.raises(Refused, match=r"node2 would leave .* without node1 nobody would serve"):
+        edit(cluster, *WITNESS)
+    assert edit(cluster, *WITNESS, alone=True) == 1
+
+
+def test_five_voters_can_spare_one_that_is_away_and_one_that_gets_a_new_engine(tmp_path: Path) -> None:
+    assert edit(without_node1(tmp_path, 5), *WITNESS) == 1
+
+
+@pytest.mark.parametrize("new", ["", members(3).removeprefix(members(2)).replace("= 2", "= 7")], ids=["gone", "number"])
+def test_a_server_that_was_not_asked_is_not_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new: str) -> None:
+    monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
+    with pytest.raises(Refused, match=r"without node1, no majority .* \(node2\) has no vote .* Bring node1 back"):
+        edit(without_node1(tmp_path), members(3).removeprefix(members(2)), new)
+
+
+def test_nobody_asks_for_locks_until_the_first_ones_have_run_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = started(tmp_path)
+    slow = AsyncMock(side_effect=PeerError("a server", "it is silent", "Wait"))
+    cluster.keepers["node0"].ask = slow
+    monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
+    monkeypatch.setattr("farmd.daemon.configuration.boot_ns", lambda: slow.call_count * 3 * 10**9)
+    with pytest.raises(Refused, match="only 1 of 3 voters"):
+        edit(cluster, *WITNESS)
+    assert sum(not call.args[2]["ends"] for call in slow.call_args_list) * 3 * 10**9 < LOCK_NS
+
+
+def test_no_voters_that_could_not_take_the_change_back(tmp_path: Path) -> None:
+    cluster = without_node1(tmp_path)
+    with pytest.raises(Refused, match=r"without node1, .* no majority of the new voters"):
+        edit(cluster, "[farm]\n", '[farm]\nvoters = ["node1", "node2"]\n')
+    assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node0", "node2"]\n') == 1
+
+
+def test_a_new_voter_whose_farmd_restarts_is_not_called_away(tmp_path: Path) -> None:
+    cluster = without_node1(tmp_path)
+    cluster.keepers["node0"].heard = AsyncMock(return_value=[0, 1, 2])
+    assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node1"]\n') == 1
+
+
+@pytest.mark.parametrize("verdict", [{"confirm": True}, {"revision": 0}])
+def test_only_a_verdict_follows_a_change_that_waits_for_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, verdict: dict[str, Any]
+) -> None:
+    """Any other revision would cancel the undo."""
+    cluster = started(tmp_path)
+    new, api = Newcomer(cluster, tmp_path, monkeypatch), api_of(cluster.keepers["node1"])
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
+
+    def request(body: dict[str, Any]) -> Any:
+        monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body(body)))
+        return Mock(**{"state.caller.name": "eve"})
+
+    waits = r"revision 1, by ops, is not confirmed .* `farmctl confirm`.* `farmctl rollback`"
+    with pytest.raises(Refused, match=waits):
+        asyncio.run(new.join())
+    removals: list[dict[str, Any]] = [{"remove": "node2"}, {"module": "shop"}]
+    others: list[dict[str, Any]] = [{}, {"keys": "add"}, {"third_vote": ""}, {"confirm_s": 9, "alone": True}]
+    for body in others + removals:
+        with pytest.raises(Refused, match=waits):
+            asyncio.run(api._change(request(body)))
+    for body in removals:
+        with pytest.raises(Refused, match=waits):
+            asyncio.run(api._compare(request(body)))
+    asyncio.run(api._compare(request({})))
+    assert 0 < asyncio.run(api._current(request({})))["confirm_left_s"] < 60
+
+    assert asyncio.run(api._change(request(verdict)))["revision"] == 2
+    assert asyncio.run(api._change(request({"keys": "add"})))["revision"] == 3
+
+
+@pytest.mark.parametrize(
+    ("number", "said"),
+    [(1, "in force; it is taken back in 32 s unless"), (2, "revision 2 has followed it already: nobody confirmed")],
+)
+def test_apply_says_how_much_time_is_left(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], number: int, said: str
+) -> None:
+    session = Mock(json=False)
+    client, revision = session.client(), {"number": number, "confirm_s": 60, "why": "nobody confirmed"}
+    client.change_configuration.return_value = Mock(warnings=(), data={"revision": 1, "difference": "", "text": ""})
+    client.configuration().data = {"revision": revision, "is_in_force": True, "confirm_left_s": 32.7}
+    client.status().data = {}
+    monkeypatch.setattr(configuration, "patient_client", lambda _: client)
+    configuration.change(session, confirm_s=60)
+    assert said in capsys.readouterr().out

@@ -33,7 +33,7 @@ def start_with(home: Path, ring: KeyRing, *, as_ordered: bool = False) -> tuple[
         files = folder.snapshot(KeyedConfig.load(home / "farm.toml").config)
         assert files is not None
         folder.archive_of(home / "farm.toml").note_checked(files)
-    newest, told = main._load(argparse.Namespace(config=home / "farm.toml", as_ordered=as_ordered))
+    newest, _, told = main._load(argparse.Namespace(config=home / "farm.toml", as_ordered=as_ordered))
     return newest.ring, told
 
 
@@ -88,6 +88,30 @@ def test_the_key_of_the_newest_revision_is_taken_also_beside_a_harmless_edit(tmp
 def test_a_server_that_has_left_takes_any_key(tmp_path: Path) -> None:
     folder.archive_of(came_up(tmp_path).config.path).note_left()
     assert start_with(tmp_path, NEW) == (NEW, "")
+
+
+@pytest.mark.parametrize("as_ordered", [False, True])
+def test_an_edit_while_the_files_are_loaded_is_never_taken_for_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, as_ordered: bool
+) -> None:
+    """Or farmd would note the mistake as what it came up with, and could not start the next time."""
+    config = came_up(tmp_path).config
+    good, load = folder.snapshot(config), KeyedConfig.load
+    assert good is not None
+    folder.archive_of(config.path).note_checked(good)
+
+    def load_and_edit(path: Path) -> KeyedConfig:
+        monkeypatch.undo()
+        loaded = load(path)
+        path.write_text(path.read_text().replace("[farm]\n", '[farm]\nprofile = "wrong"\n'))
+        return loaded
+
+    monkeypatch.setattr(KeyedConfig, "load", load_and_edit)
+    _, files, _ = main._load(argparse.Namespace(config=config.path, as_ordered=as_ordered))
+
+    assert files is not None
+    assert "wrong" not in files.farm_toml
+    assert "wrong" in (tmp_path / folder.EDITED).read_text()
 
 
 def test_an_emptied_farm_toml_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
