@@ -35,7 +35,8 @@ enum mirror_event_kind {
 	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again
 	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the copies were equal, and later changes go to both
 	MIRROR_EVENT_DISK_FAILED,     // this node's disk failed; text = why
-	MIRROR_EVENT_SLOW	      // changes wait for the peer: its disk is slow or full, or it is silent
+	MIRROR_EVENT_SLOW,	      // changes wait for the peer: its disk is slow or full, or it is silent
+	MIRROR_EVENT_ABORTED	      // the kernel has ended the mount's connection; repeated until mirror_stop
 };
 
 // The file handle of an inode. The low 16 bits of `type` are the file system's type of handle. The bits above are the

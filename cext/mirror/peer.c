@@ -285,11 +285,14 @@ void *peer_clock(void *context)
 
 	prctl(PR_SET_NAME, "mirror-clock");
 	// Goes on after the unmount: the last checkpoint must not wait for ever for the peer.
-	for (int ticks = 0; !atomic_load(&fs->leaving); ticks++) {
+	for (int ticks = 0, aborted_ticks = 0; !atomic_load(&fs->leaving); ticks++) {
 		nanosleep(&pause, NULL);
 		watch_peer(fs);
 		if (ticks % 20 == 0)
 			times_send_all(fs);
+		// A worker ends when the connection does, as after `umount -f`. The mount may still be listed then.
+		if (!atomic_load(&fs->stopping) && atomic_load(&fs->alive) < fs->workers && aborted_ticks++ % 20 == 0)
+			event_say(fs, MIRROR_EVENT_ABORTED, 0, "");
 	}
 	return NULL;
 }

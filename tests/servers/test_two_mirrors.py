@@ -77,3 +77,8 @@ def test_both_are_served_when_a_server_loses_its_power(crossed: Lab, tmp_path: P
     with asking(crossed, tmp_path, ASKS):
         lose_power(crossed, "node1")
     get_power(crossed, "node1")
+
+
+def test_an_application_comes_back_after_a_forced_unmount(crossed: Lab, tmp_path: Path) -> None:
+    with asking(crossed, tmp_path, ASKS):
+        must(crossed, "node1", "sh", "-c", "umount -f /srv/one 2>&1 | grep busy")

@@ -30,6 +30,7 @@ from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
+from farmd.mirror.datapath.holders import users
 from farmd.mirror.datapath.kernelmounts import (
     FILE_SYSTEM,
     bind,
@@ -41,7 +42,6 @@ from farmd.mirror.datapath.kernelmounts import (
     mounted_in,
     top,
     unmount_all,
-    users,
 )
 from farmd.mirror.datapath.mounttable import Mount, MountEntry, MountTable
 
@@ -78,7 +78,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
         with _explained(path):
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
-            if found := users(path):
+            if found := users(path, BACKING):
                 raise _note_use(folder, path, found)
         uncovered.append(path)
     for path in uncovered:
@@ -108,7 +108,7 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
     Call it between `open_copies` and `close_copies`.
     """
     for each in config.directories:
-        if found := users(Path(each.path), backing(folder, each)):
+        if found := users(Path(each.path), BACKING, backing(folder, each)):
             raise _note_use(folder, Path(each.path), found)
 
 
@@ -118,7 +118,7 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
         if not (folder / BYPASSED).exists():
             replace_file(folder / BYPASSED, os.fsencode(path))
     cause = f"programs have files open in the backing directory, without the mirror: {', '.join(programs)}"
-    return Refused(str(path), cause, "Stop them, and start them again when this node is primary")
+    return Refused(str(path), cause, "Stop or unmount them, and start them again when this node is primary")
 
 
 def close_copies(folder: Path) -> None:

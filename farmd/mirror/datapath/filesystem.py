@@ -64,6 +64,7 @@ class EventKind(StrEnum):
     ATTACHED = "attached"
     DISK_FAILED = "disk-failed"
     SLOW = "slow"
+    ABORTED = "aborted"
 
 
 _ACK_MODES = list(AckMode)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mounts, unmounts, and finds out what is mounted and which programs use it.
+"""Mounts, unmounts, and finds out what is mounted.
 
 `BindMounts` shows the directories of one FUSE file system (the *tree*) at the paths where programs expect them:
 
@@ -14,10 +14,8 @@ from __future__ import annotations
 
 import errno
 import os
-import struct
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
@@ -30,7 +28,6 @@ FILE_SYSTEM = "fuse.farmd-mirror"
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
 _NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR = 0x20000, -100, 1, 4
-_DONT_SYNC, _STATX_BYTES, _DEVICE_AT = 0x4000, 256, 136
 
 
 class BindMounts:
@@ -179,54 +176,6 @@ def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True
     """Unmount at `directory` from the top on, as long as `which` is true. Files that are open there stay usable."""
     while (found := layers(directory)) and which(found[-1]) and _unmount(directory, _DETACH) == 0:
         pass
-
-
-def users(directory: Path, covered: Path | None = None) -> list[str]:
-    """Programs with an open file or their working directory below `directory`, as "name (pid N)"; ten at most.
-
-    `covered`: another path to the backing directory below a cover. Only programs that use that directory count then.
-    Raises OSError if the directory is not there.
-    """
-    device = _device_of(covered or directory)
-    return _programs(lambda link: _leads(link, directory, device, covered))
-
-
-def users_of_device(device: str) -> list[str]:
-    """As `users`, for a whole file system (`Mount.device`). Also finds programs that stayed after `umount -l`."""
-    return _programs(lambda link: _device_of(link) == device)
-
-
-def _device_of(link: Path) -> str:
-    """The device of the file that `link` leads to. Raises OSError.
-
-    Uses only the kernel's cache, because the disk below a mirror may hang or fail.
-    """
-    answer = libc.buffer(_STATX_BYTES)
-    libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
-    return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
-
-
-def _programs(counts: Callable[[Path], bool]) -> list[str]:
-    def surely_counts(link: Path) -> bool:
-        with suppress(OSError):  # it was closed meanwhile, or its file system has failed
-            return counts(link)
-        return False
-
-    found: list[str] = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended meanwhile
-            links = [process / "cwd", *(process / "fd").iterdir()]
-            if any(map(surely_counts, links)):
-                found.append(f"{(process / 'comm').read_text().strip()} (pid {process.name})")
-    return found[:10]
-
-
-def _leads(link: Path, directory: Path, device: str, covered: Path | None) -> bool:
-    target = link.readlink()
-    if not target.is_relative_to(directory) or _device_of(link) != device:
-        return False
-    # In another mount namespace this path may show other files, such as a clone on the same disk.
-    return covered is None or link.samefile(covered / target.relative_to(directory))
 
 
 def _mount(source: Path | str | None, directory: Path, kind: str | None, flags: int, options: str = "") -> None:

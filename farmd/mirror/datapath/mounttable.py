@@ -7,6 +7,7 @@ The table also lists mounts that no path leads to any more, because somebody has
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -40,6 +41,8 @@ class MountEntry(NamedTuple):
     mount: Mount
     options: list[str]
     """The options of the file system. All its mounts share them."""
+    is_writable: bool
+    """Whether this mount allows writes."""
 
     def location(self, path: Path) -> DirectoryLocation:
         """The directory that this mount shows at `path`. `path` is the mount point, or lies below it."""
@@ -47,10 +50,10 @@ class MountEntry(NamedTuple):
 
 
 class MountTable:
-    """The mounts of this process at one moment. `entries` has the latest mount last."""
+    """The mounts of a process at one moment. `entries` has the latest mount last."""
 
-    def __init__(self) -> None:
-        self.entries = [_entry(line.split()) for line in Path("/proc/self/mountinfo").read_bytes().splitlines()]
+    def __init__(self, process: Path = Path("/proc/self")) -> None:
+        self.entries = [_entry(line.split()) for line in (process / "mountinfo").read_bytes().splitlines()]
         self._by_number = {each.number: each for each in self.entries}
 
     def way_to(self, path: Path) -> list[MountEntry]:
@@ -100,8 +103,14 @@ class MountTable:
         return next((each.path for each in way if each not in carriers), None)
 
 
+def unescaped(word: bytes) -> Path:
+    """A path from one of the kernel's tables, which write blanks and backslashes as octal numbers."""
+    return Path(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)))
+
+
 def _entry(fields: list[bytes]) -> MountEntry:
-    root, path = (Path(os.fsdecode(each.decode("unicode_escape").encode("latin-1"))) for each in fields[3:5])
+    root, path = map(unescaped, fields[3:5])
     kind, source = fields[fields.index(b"-") + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
-    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, os.fsdecode(fields[-1]).split(","))
+    options = os.fsdecode(fields[-1]).split(",")
+    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, fields[5].startswith(b"rw"))

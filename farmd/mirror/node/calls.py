@@ -14,7 +14,8 @@ from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.kernelmounts import top, users, users_of_device
+from farmd.mirror.datapath.holders import users_of_device
+from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only, why_shut_down
@@ -211,18 +212,18 @@ class AgentCalls:
         raise BadRequest(verb, "there is no such order", f"The orders are {', '.join(_DONE)}")
 
     def _refuse_if_in_use(self, verb: str) -> None:
-        """Raise Refused if programs have files open in the directory, which is about to be unmounted."""
-        config = self._agent.config
+        """Raise Refused if programs or loop devices use the directory, which is about to be unmounted."""
+        config, folder = self._agent.config, self._agent.folder.resolve()
         if not self._agent.primary.is_mounted:
             return
         step = "Stop them first; with --force they get errors on their open files"
         for path in config.paths:
-            if found := users(path):
+            if found := users_of_device(top(path).device, folder, below=path):
                 raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)
         # After `umount -l` the files of a program have no path here any more.
         image = self._agent.files.image
-        for device in filter(None, (top(self._agent.folder / POINT).device, image.device() if image else "")):
-            if found := users_of_device(device):
+        for device in filter(None, (top(folder / POINT).device, image.device() if image else "")):
+            if found := users_of_device(device, folder):
                 raise Refused(verb, f"the mirror's files are in use by {', '.join(found)}", step)
 
 

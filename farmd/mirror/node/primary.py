@@ -416,5 +416,7 @@ class PrimarySide:
                 self._post(PeerSlow(event["text"]))
             case "log-failed":
                 self._post(DiskFailed(event["text"], is_log=True))
+            case "aborted" if not self._unmounting:
+                self._post(LocalFailure("somebody has ended the mirror's file system, as `umount -f` does"))
             case "gone" if self._mounted:
                 self._post(LocalFailure("the mirror's data path ended unexpectedly"))

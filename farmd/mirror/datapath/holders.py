@@ -1,0 +1,212 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds what holds files of a directory: programs, loop devices, swap files, overlays and other mounts.
+
+A cover stops only those who come later, and who come by the directory's path. What this module finds can go on writing.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base import libc
+from farmd.mirror.datapath.mounttable import DirectoryLocation, MountEntry, MountTable, unescaped
+
+_MOST_NAMED = 10
+_AT_FDCWD, _DONT_SYNC, _STATX_BYTES, _DEVICE_AT = -100, 0x4000, 256, 136
+_KCMP, _KCMP_FILES = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1), 2
+_MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d*) ", re.MULTILINE)
+
+
+def users(directory: Path, ignored: str, covered: Path | None = None) -> list[str]:
+    """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
+
+    `ignored`: the names of folders by which the mirror's own processes reach the directory.
+
+    `covered`: another path to the backing directory, if `directory` is covered. Only the agent gives it, so this
+    process and its children do not count then. Other mounts of the directory do: no cover lies over them.
+    """
+    real = covered or directory
+    device, own, table = _device_of(real), _own_processes() if covered else set(), MountTable()
+    processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
+
+    def counts(link: Path) -> bool:
+        if _device_of(link) != device:
+            return False
+        target = link.readlink()
+        if target.is_relative_to(directory):
+            # In another mount namespace this path may show other files, such as a clone on the same disk.
+            return covered is None or link.samefile(covered / target.relative_to(directory))
+        return not _passes(target, ignored) and _is_reached_otherwise(link, target, real)
+
+    def inside(path: Path) -> Path | None:
+        if path.is_relative_to(directory):
+            return path.relative_to(directory)
+        return _inside(table.location(path), home)
+
+    found = _programs(processes, counts)
+    tables = [("", table), *_other_tables(processes)]
+    for name, path in _held_by_kernel([each for _, each in tables]):
+        if (below := inside(path)) is not None and os.path.lexists(real / below):
+            found.append(name)
+    if covered:
+        found += [
+            f"the mount at {entry.path}{whose}"
+            for whose, each in tables
+            for entry in each.entries
+            if _is_second_way(entry, directory, ignored) and _inside(entry.location(entry.path), home) is not None
+        ]
+    return list(dict.fromkeys(found))[:_MOST_NAMED]
+
+
+def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str]:
+    """As `users`, for a mounted file system (`Mount.device`). Asks that file system nothing: its disk may hang.
+
+    `own`: the mirror's folder; the loop device of its image does not count. `below`: only paths below it count.
+    Without that it also finds programs that stayed after `umount -l`.
+    """
+    table = MountTable()
+    found = _programs(_processes(), lambda link: _device_of(link) == device and link.readlink().is_relative_to(below))
+    for name, path in _held_by_kernel([table]):
+        location = table.location(path)
+        if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
+            found.append(name)
+    return found[:_MOST_NAMED]
+
+
+# ---- programs ----
+
+
+def _processes() -> list[Path]:
+    return list(Path("/proc").glob("[0-9]*"))
+
+
+def _own_processes() -> set[Path]:
+    found = {Path(f"/proc/{os.getpid()}")}
+    for process in _processes():
+        with suppress(OSError):  # it has ended meanwhile
+            if int((process / "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                found.add(process)
+    return found
+
+
+def _name(process: Path) -> str:
+    return f"{(process / 'comm').read_text(errors='replace').strip()} (pid {process.name})"
+
+
+def _programs(processes: list[Path], counts: Callable[[Path], bool]) -> list[str]:
+    def surely_counts(link: Path) -> bool:
+        with suppress(OSError):  # it was closed meanwhile, or its file system has failed
+            return counts(link)
+        return False
+
+    found: list[str] = []
+    for process in processes:
+        with suppress(OSError):  # it has ended meanwhile
+            if any(map(surely_counts, _links(process))):
+                found.append(_name(process))
+    return found
+
+
+def _links(process: Path) -> Iterator[Path]:
+    """The links in /proc to all files that a process holds. Its memory maps include its own executable.
+
+    A thread may have descriptors and a working directory of its own, and may outlive the first thread.
+    """
+    last, maps = 0, b""
+    for number in [int(each.name) for each in (process / "task").iterdir()]:
+        thread = Path(f"/proc/{number}")  # Unlike the folder below `task`, this one has `map_files`.
+        yield from (thread / "cwd", thread / "root")
+        if not _share_descriptors(last, number):
+            with suppress(OSError):  # it has ended meanwhile
+                yield from (thread / "fd").iterdir()
+                last = number
+        if not maps:
+            with suppress(OSError):
+                maps = (thread / "maps").read_bytes()
+                ranges = {file: b"%s-%s" % (begin, end) for begin, end, file in _MAP_OF_A_FILE.findall(maps)}
+                yield from (thread / "map_files" / each.decode() for each in ranges.values())
+
+
+def _share_descriptors(thread: int, other: int) -> bool:
+    """False if the kernel does not tell. Asking saves time: a database may have hundreds of threads and files."""
+    with suppress(OSError):
+        return libc.call("syscall", _KCMP, thread, other, _KCMP_FILES, 0, 0) == 0
+    return False
+
+
+def _device_of(link: Path) -> str:
+    """The device of the file that `link` leads to. Raises OSError.
+
+    Uses only the kernel's cache, because the disk below a mirror may hang or fail.
+    """
+    answer = libc.buffer(_STATX_BYTES)
+    libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, 0, answer)
+    return "{}:{}".format(*struct.unpack_from("=II", answer, _DEVICE_AT))
+
+
+def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
+    """Whether `link` leads below `real` through another writable mount, such as a container's. `target`: its path.
+
+    Such a path begins differently, but ends as the file's path below `real` does.
+    """
+    status = link.stat()
+    for begin in range(1, len(target.parts) + 1):
+        place = real.joinpath(*target.parts[begin:])
+        with suppress(OSError):
+            # A symbolic link in the directory may lead to a file outside of it.
+            if os.path.samestat(status, place.lstat()) and place.resolve().is_relative_to(real.resolve()):
+                return not os.statvfs(link).f_flag & os.ST_RDONLY
+    return False
+
+
+# ---- the kernel ----
+
+
+def _held_by_kernel(tables: list[MountTable]) -> Iterator[tuple[str, Path]]:
+    """What writes to files or folders although no program has them open: a name for people, and the path."""
+    for file in Path("/sys/block").glob("loop*/loop/backing_file"):
+        with suppress(OSError):  # it was detached meanwhile
+            path = Path(os.fsdecode(file.read_bytes().removesuffix(b"\n")))
+            yield f"the loop device /dev/{file.parts[3]} on {path}", path
+    with suppress(FileNotFoundError):  # a kernel without swap
+        for line in Path("/proc/swaps").read_bytes().splitlines()[1:]:
+            path = unescaped(line.split()[0])
+            yield f"the swap file {path}", path
+    for entry in (entry for table in tables for entry in table.entries if entry.mount.kind == "overlay"):
+        for key, _, value in (option.partition("=") for option in entry.options):
+            if key == "upperdir":
+                yield f"the overlay at {entry.path}", unescaped(os.fsencode(value))
+
+
+def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
+    """The mounts of every other namespace, and words that name a program in it."""
+    seen = {Path("/proc/self/ns/mnt").readlink()}
+    for process in processes:
+        with suppress(OSError):  # it has ended meanwhile
+            if (namespace := (process / "ns/mnt").readlink()) not in seen:
+                yield f" of {_name(process)}", MountTable(process)
+                seen.add(namespace)
+
+
+def _is_second_way(entry: MountEntry, directory: Path, ignored: str) -> bool:
+    """Whether programs can write through this mount, and it is not the directory's own mount or the agent's.
+
+    Other namespaces have copies of those two, sometimes below a folder such as /host.
+    """
+    return entry.is_writable and not _passes(entry.path, str(directory)) and not _passes(entry.path, ignored)
+
+
+def _passes(path: Path, names: str) -> bool:
+    return f"/{names.strip('/')}/" in f"{path}/"
+
+
+def _inside(location: DirectoryLocation | None, home: DirectoryLocation | None) -> Path | None:
+    """The path of `location` below `home`. None: it lies elsewhere."""
+    if location and home and location.device == home.device and location.inside.is_relative_to(home.inside):
+        return location.inside.relative_to(home.inside)
+    return None

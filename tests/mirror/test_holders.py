@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What holds a directory's files without an ordinary descriptor, and a mount that somebody ends by force."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.mirror.datapath import covers
+from farmd.mirror.datapath.directories import POINT
+from farmd.mirror.datapath.kernelmounts import mounted_in, top, unmount_all
+from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.test_sharing import run
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+_BEFORE = """
+import ctypes, os, sys, threading, time
+c, data, other = ctypes.CDLL(None), *sys.argv[1:]
+def sh(words): assert os.system(words) == 0
+def stay(): print("holds", flush=True); time.sleep(300)
+def apart(flag, do): threading.Thread(target=lambda: (c.unshare(flag), do(), stay())).start(); time.sleep(300)
+def contain(source): c.unshare(0x20000); sh(f"mount --make-rprivate /; mount --bind '{source}' {other}")
+def map_file(): fd = os.open(f"{data}/file", os.O_RDWR); c.mmap(None, 4096, 3, 1, fd, 0); os.close(fd)
+"""
+_PROGRAMS = {
+    "a map": "map_file()",
+    "its executable": "os.execv(f'{data}/sh', ['sh', '-c', 'echo holds; read line'])",
+    "its root": "os.chroot(data)",
+    "a thread's descriptor": "apart(0x400, lambda: os.open(f'{data}/file', os.O_RDWR))",
+    "a thread's working directory": "apart(0x200, lambda: os.chdir(data))",
+    "a map after its first thread": (
+        "map_file(); threading.Thread(target=lambda: (time.sleep(1), stay())).start(); c.pthread_exit(None)"
+    ),
+    "a container's file": "contain(f'{data}/..'); os.open(f'{other}/my data/file', os.O_RDWR)",
+    "a container's idle volume": "contain(f'{data}/sub')",
+}
+_HARMLESS = {
+    "a file that a link leads to": "os.open(f'{data}/other/file', os.O_RDWR | os.O_CREAT)",
+    "a read-only volume": "contain(data); sh(f'mount -o remount,bind,ro {other}'); os.chdir(other)",
+    "a mount of the folder above": "contain(f'{data}/..')",
+}
+
+
+@contextmanager
+def _program(lines: str, data: Path, other: Path) -> Iterator[str]:
+    """Run a program that is no child of this process, which plays the agent. Yields how a refusal names it."""
+    script = f"{_BEFORE}\nprint(os.getpid(), flush=True)\n{lines}\nstay()"
+    words = ["timeout", "300", sys.executable, "-c", script, str(data), str(other)]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        assert program.stdout is not None
+        try:
+            pid = int(program.stdout.readline())
+            assert program.stdout.readline() == "holds\n"
+            yield f"(pid {pid})"
+        finally:
+            program.terminate()
+
+
+@contextmanager
+def _loop(file: Path) -> Iterator[str]:
+    device = subprocess.check_output(["losetup", "--find", "--show", file], text=True).strip()
+    try:
+        yield f"the loop device {device} on {file}"
+    finally:
+        run("losetup", "--detach", device)
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Iterator[Path]:
+    """A directory on an ext4. The folders `other` and `folder` lie beside it."""
+    disk, image = tmp_path / "disk", tmp_path / "image"
+    disk.mkdir()
+    run("mkfs.ext4", "-q", image, "16M")
+    run("mount", "-o", "loop", image, disk)
+    try:
+        for name in ("my data/sub", "my data/work", "other", "folder"):
+            (disk / name).mkdir(parents=True)
+        (disk / "my data/file").write_bytes(bytes(1 << 20))
+        (disk / "my data/other").symlink_to(disk / "other")
+        run("cp", "/bin/sh", disk / "my data/sh")
+        yield disk / "my data"
+    finally:
+        for place in reversed(mounted_in(disk)):
+            unmount_all(place)
+
+
+def _refusal(data: Path) -> str:
+    """Take the steps of a start. Returns why it is refused, or ""."""
+    config = MirrorConfig("m", "ab" * 16, 1, (Directory(str(data)),), "192.0.2.1:7800", "192.0.2.2:7800", keys="/keys")
+    try:
+        for step in (covers.cover, covers.open_copies, covers.refuse_if_inside):
+            step(config, data.with_name("folder"))
+    except Refused as error:
+        return str(error)
+    return ""
+
+
+@pytest.mark.parametrize("what", _PROGRAMS)
+def test_a_start_names_a_program_that_holds(data: Path, what: str) -> None:
+    with _program(_PROGRAMS[what], data, data.with_name("other")) as name:
+        assert name in _refusal(data)
+    assert _refusal(data) == ""
+
+
+@pytest.mark.parametrize("what", _HARMLESS)
+def test_a_start_is_not_refused_for(data: Path, what: str) -> None:
+    with _program(_HARMLESS[what], data, data.with_name("other")):
+        assert _refusal(data) == ""
+
+
+def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
+    other = data.with_name("other")
+    with _loop(data / "file") as name:
+        assert name in _refusal(data)
+
+    run("mount", "-t", "overlay", "-o", f"lowerdir=/etc,upperdir={data}/sub,workdir={data}/work", "overlay", other)
+    assert f"the overlay at {other}" in _refusal(data)
+    run("umount", other)
+
+    run("mkswap", data / "file")
+    run("swapon", data / "file")
+    try:
+        assert f"the swap file {data}/file" in _refusal(data)
+    finally:
+        covers.close_copies(data.with_name("folder"))
+        unmount_all(data)
+        run("swapoff", data / "file")
+
+    run("mount", "--bind", data, other)
+    with _loop(other / "file") as name:
+        assert name in _refusal(data)
+    assert f"the mount at {other}" in _refusal(data)
+    assert covers.is_covered(data), "an idle mount must not leave the directory open to a database at boot"
+    run("umount", other)
+    assert _refusal(data) == ""
+
+
+def test_a_swap_names_a_loop_device_and_a_map() -> None:
+    with TwoNodes("mhl") as nodes:
+        one = nodes.one
+        begin(nodes)
+        (one.data / "file").write_bytes(bytes(1 << 20))
+        with _loop(one.data / "file") as loop, _program("map_file()", one.data, one.home) as program:
+            said = " ".join(one.refused("swap").split())
+            assert loop in said
+            assert program in said
+        one.ctl("swap")
+        equal(nodes, nodes.two)
+
+
+@pytest.mark.parametrize("options", [(), ("--image", "32M")], ids=["files", "image"])
+def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_again(options: tuple[str, ...]) -> None:
+    with TwoNodes("mhf", *options) as nodes:
+        one = nodes.one
+        begin(nodes)
+        place, point = one.places["data"], one.state / "m" / POINT
+        target = point if options else place
+        ways = [
+            f"cd {target}; umount -f {target}",
+            f"umount -f {target}",
+            "unshare --mount sh -c 'mount -t fusectl none /mnt; echo 1 >/mnt/{minor}/abort'",
+        ]
+        for number, way in enumerate(ways):
+            (place / "rows").write_text(str(number))
+            run("sync", place / "rows", place)
+            subprocess.run(way.format(minor=top(point).device.partition(":")[2]), shell=True, check=False)
+            status = one.wait("down", lambda status: status["role"] != "primary" and not status["data_path_pid"], 30)
+            assert str(status["events"]).count("umount -f") > number
+            one.ctl("promote")
+            assert (place / "rows").read_text() == str(number)
+            one.wait_in_sync()
+        one.ctl("swap")
+        assert (nodes.two.data / "rows").read_text() == str(len(ways) - 1)
