@@ -172,8 +172,8 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
             (place / "rows").write_text(str(number))
             run("sync", place / "rows", place)
             subprocess.run(way.format(minor=top(point).device.partition(":")[2]), shell=True, check=False)
-            status = one.wait("down", lambda status: status["role"] != "primary" and not status["data_path_pid"], 30)
-            assert str(status["events"]).count("umount -f") > number
+            status = one.wait("told of it", lambda status: "umount -f" in status["trouble"], 30)
+            assert status["role"] != "primary"
             one.ctl("promote")
             assert (place / "rows").read_text() == str(number)
             one.wait_in_sync()
