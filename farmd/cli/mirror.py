@@ -163,7 +163,8 @@ def remove(session: Session, name: NameArgument) -> None:
 def stop(session: Session, name: NameArgument, force: ForceOption = False) -> None:
     """Stop this node's part of the mirror.
 
-    A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too.
+    A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
+    secondary refuses while the primary could not go on without it; --force overrules that.
     """
     _order(session, name, "stop", {"force": force})
 
@@ -175,7 +176,7 @@ def status(
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has a bad disk, or its copies differ")
+        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has a bad disk or arbiter, or differs")
     ] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""
@@ -198,6 +199,8 @@ def status(
     if check and (troubled := [each["name"] for each in found if each.get("has_disk_trouble")]):
         cause = f"{', '.join(troubled)}: a disk has trouble, or `verify` has found differences"
         raise Unhealthy("mirror", cause, "See the line `trouble` above")
+    if check and (troubled := [each["name"] for each in found if each.get("has_failover_trouble")]):
+        raise Unhealthy("mirror", f"{', '.join(troubled)}: not ready for a failover", "See the line `trouble` above")
 
 
 @verb()

@@ -66,6 +66,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         served_last=bool(history) and history[-1]["node"] == status["node"],
         is_full=status.get("full") is True,
         peer_is_full=peer.get("full") is True,
+        peer_lacks_arbiter=peer.get("lacks_arbiter") is True,
         runs_there=role is CopyRole.PRIMARY and peer.get("old_application") is True,
         is_split=role is CopyRole.IDLE and status["split"],
     )

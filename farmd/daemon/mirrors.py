@@ -142,7 +142,7 @@ class Mirrors(Part):
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.status(name))["role"] != "stopped":
-            await self._stop(name, {})
+            await self._stop(name, {"lossless": True})
         return not (await self._remove(name))["keeps_image"]
 
     # ---- the API ----
@@ -408,7 +408,8 @@ def _problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         step = f"Delete what is not needed in {status['directory']}. {again}"
         yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
     elif status.get("trouble"):
-        severity = "error" if status.get("disk_hangs") else "warning"
+        is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
+        severity = "error" if is_down else "warning"
         yield ProblemData(severity=severity, text=f"{name}: {status['trouble']}", next_step=look, order="look")
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"

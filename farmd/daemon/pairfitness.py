@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.module import ModuleConfig
@@ -89,8 +89,13 @@ class PairFitness:
             return False
 
     async def refuse_unfit_peer(self) -> None:
-        """Raises Refused if the other server says that a service is `missing`. Its silence stops nobody."""
+        """Raises Refused if the other copy could not be promoted, or if a service is `missing` there.
+
+        If farmd is silent there, that stops nobody.
+        """
         name, peer = self._config.name, self._peer
+        with suppress(BadRequest):  # An agent of an earlier release does not know this order.
+            await self._mirrors.order(name, "check-swap", {})
         try:
             said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
         except FarmError:

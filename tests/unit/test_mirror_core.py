@@ -730,6 +730,17 @@ def test_a_copy_that_follows_the_primary_is_not_told_to_demote_before_it_is_give
     assert "follows the primary already" in _refusal(node.handle(0, Ordered(GiveUp())))
 
 
+def test_no_loss_is_offered_while_the_peer_that_takes_over_waits_for_the_arbiter() -> None:
+    node = _synced()
+    for event in (Ordered(Demote(handover=True)), ServingEnded(), CheckpointEnded(1)):
+        node.handle(0, event)
+    node.handle(0, PeerSaid(1, replace(PEER, claiming=True)))
+
+    refusal = _refusal(node.handle(0, Ordered(Promote())))
+    assert "waits for the arbiter" in refusal
+    assert "--accept" not in refusal
+
+
 def test_a_handover_that_lost_its_peer_says_so() -> None:
     node = _synced()
     node.handle(0, Ordered(Demote(handover=True)))

@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused
+from farmd.base.errors import BadRequest, FarmError, PeerError, Refused
 from farmd.daemon.copyseen import seen_of
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.pairclients import clients_here
@@ -147,6 +147,21 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
     with pytest.raises(Refused, match=f"could not start on node2: {said}") if said else nullcontext():
         asyncio.run(module.swap())
     assert module._shall_leave is not bool(said)
+
+
+@pytest.mark.parametrize("answer", [Refused, BadRequest])
+def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer: type[FarmError]) -> None:
+    """BadRequest: the mirror's agent is of an earlier release."""
+    mirrors, nodes = AsyncMock(on_news={}), AsyncMock()
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.order.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
+    module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+
+    with pytest.raises(Refused) if answer is Refused else nullcontext():
+        asyncio.run(module.swap())
+    assert module._shall_leave is (answer is BadRequest)
+    assert seen_of(STATUS | {"peer": STATUS["peer"] | {"lacks_arbiter": True}}, "").peer_lacks_arbiter
 
 
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:

@@ -413,3 +413,14 @@ def test_people_see_safekits_states() -> None:
     node.look(replace(SERVES, in_sync=False))
     assert node.machine.standing(ModuleState.PRIM, Readiness.READY) == (ModuleState.ALONE, Readiness.READY)
     assert node.machine.standing(ModuleState.STOP, Readiness.NOT_READY) == (ModuleState.STOP, Readiness.NOT_READY)
+
+
+def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> None:
+    node, lacking = Node(), replace(SERVES, peer_lacks_arbiter=True)
+    assert node.look(lacking, runs=True, drained=True) == [True]
+    assert node.look(SERVES) == [False]
+    assert node.look(runs=False) == [MirrorVerb.SWAP]
+
+    node.machine.answered(node.now_s, Obstacle("the arbiter has failed again"))
+    assert node.look(lacking) == [True]
+    assert node.after(RETRY_S, SERVES, runs=True) == [False]

@@ -15,13 +15,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import load
-from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import arbiters
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.events import RegisterRead
+from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorPhase
 
 _LOOK_S = 2.0
@@ -32,14 +31,13 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 
 
 class AddressWatch:
-    """Reads the node's `mirror.toml` every two seconds. Also reads the register now and then, in case it was lost."""
+    """Reads the node's `mirror.toml` every two seconds. Also has `FailoverCheck` read the register now and then."""
 
     def __init__(self, agent: Agent, folder: Path) -> None:
         self._agent, self._folder = agent, folder
-        self._peer_arbiter = ""
-        """The arbiter that the peer asks."""
         self._read_at_s = 0.0
-        agent.peer.handlers["register"] = self._note_peer_arbiter
+        self._found = BLANK
+        """The generation that the register held at the last reading."""
 
     async def run(self) -> None:
         """Look for new addresses until cancelled."""
@@ -48,9 +46,6 @@ class AddressWatch:
                 await self._look()
             await asyncio.sleep(_LOOK_S)
 
-    def _note_peer_arbiter(self, message: Message) -> None:
-        self._peer_arbiter = str(message["place"])
-
     async def _look(self) -> None:
         agent, new = self._agent, await asyncio.to_thread(load, self._folder)
         if new.listen != agent.config.listen:
@@ -58,12 +53,10 @@ class AddressWatch:
                 await agent.peer.move(new.listen)
         agent.config = agent.peer.config = replace(agent.config, listen=agent.peer.config.listen, peer=new.peer)
         now, control, wanted = agent.core.status(), agent.peer.control, new.arbiter
-        if control is None:
-            self._peer_arbiter = ""
         # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
         is_alone = control is None and now.gate is AckGate.ALONE
         may_change = now.phase in _NOT_PRIMARY or (
-            (is_alone or self._peer_arbiter == wanted) and now.record.claim is None
+            (is_alone or agent.failover.peer_arbiter == wanted) and now.record.claim is None
         )
         if wanted != agent.config.arbiter and may_change:
             changed = replace(agent.config, arbiter=wanted)
@@ -80,12 +73,19 @@ class AddressWatch:
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")
-        if control is not None:
-            control.say({KIND: "register", "place": agent.config.arbiter})
-        if agent.config.arbiter == "operator" or not (is_alone or self._peer_arbiter == agent.config.arbiter):
+        agent.failover.tell()
+        if control is not None or is_alone:
+            await self._read_if_due(is_alone=is_alone)
+
+    async def _read_if_due(self, *, is_alone: bool) -> None:
+        agent = self._agent
+        if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
             return
-        if time.monotonic() >= self._read_at_s:
-            register = await agent.arbiter.read()
+        # The core claims a register that was lost. It must not claim one that the peer does not ask.
+        is_shared = is_alone or agent.failover.peer_arbiter == agent.config.arbiter
+        self._read_at_s = 0.0
+        if (register := await agent.failover.read()) is None:
+            return
+        self._found, self._read_at_s = register.generation, time.monotonic() + _READ_S
+        if is_shared:
             agent.post(RegisterRead(register))
-            is_right = register.generation == now.record.generation
-            self._read_at_s = time.monotonic() + _READ_S * is_right

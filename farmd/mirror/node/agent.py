@@ -37,6 +37,7 @@ from farmd.mirror.node import arbiters, disk
 from farmd.mirror.node.agentfiles import AgentFiles, core_settings
 from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
+from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
@@ -72,12 +73,10 @@ class Agent:
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
         self.promotion_times = PromotionTimes()
-        self.trouble = ""
-        """What went wrong last, in words for the status; "" if nothing did."""
+        self.trouble = ""  # What went wrong last, in words for the status.
         self._arbiter_trouble: FarmError | None = None
         """Why the arbiter has not answered the last question."""
-        self._asking: set[do.Command] = set()
-        """Questions to the arbiter that are under way."""
+        self._asking: set[do.Command] = set()  # Questions to the arbiter that are under way.
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._orders: dict[int, asyncio.Future[None]] = {}
@@ -94,7 +93,7 @@ class Agent:
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)
         self.peer.handlers["takes-over"] = self._delay_claim
-        self.old_application = OldApplication(self.peer)
+        self.old_application, self.failover = OldApplication(self.peer), FailoverCheck(self)
         self._may_go_on = asyncio.Event()
         """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
         self._may_go_on.set()
@@ -152,6 +151,7 @@ class Agent:
                 event = await self._queue.get()
         if isinstance(event, on.PeerConnected):
             self._may_go_on.set()
+            self.failover.tell()
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
         else:

@@ -22,7 +22,7 @@ from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, has_snapshot
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
-from farmd.mirror.protocol.state import MirrorPhase
+from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
@@ -110,6 +110,9 @@ class AgentCalls:
             if self._agent.core.phase is not MirrorPhase.PRIMARY:
                 self._agent.old_application.has_ended()
             return {"text": _DONE[verb]}
+        if verb == "check-swap":
+            await self._agent.failover.refuse_swap()
+            return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:
             self._agent.peer.say({KIND: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
@@ -118,6 +121,7 @@ class AgentCalls:
     async def _give_to_core(self, verb: str, body: Message) -> Message:
         agent, order = self._agent, self._order(verb, body)
         if isinstance(order, Demote | Stop):
+            await self._refuse_if_nobody_would_serve(verb, body)
             if agent.hanging_disk and agent.primary.data_path_pid and not order.force:
                 step = f"Try again when the disk answers. With --force this node does not wait for it: {_MAY_LACK}"
                 raise Refused(verb, agent.hanging_disk, step)
@@ -141,6 +145,17 @@ class AgentCalls:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
+    async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
+        """Raise Refused if the order would end a healthy primary's service, because the peer lacks the arbiter.
+
+        A `stop` with `lossless` is farmd's own: it removes the module.
+        """
+        agent, is_overruled = self._agent, body.get("force") or body.get("lossless")
+        if verb == "swap" and agent.core.status().peer_sync is PeerSync.SYNCED and not agent.hanging_disk:
+            await agent.failover.refuse_swap()
+        elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
+            await agent.failover.refuse_stop()
+
     async def _prepared(self, order: Promote) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
         agent = self._agent
@@ -150,6 +165,9 @@ class AgentCalls:
         if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
             await asyncio.to_thread(refuse_read_only, agent.config, agent.folder)
         await self._wait_for_peer_or_its_loss()
+        is_led = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
+        if order.accept is Accept.NOTHING and agent.core.record.consistent and not is_led:
+            agent.failover.refuse_promotion()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
         if agent.config.image_bytes and is_first:
             await self._pack()
@@ -239,6 +257,7 @@ _DONE = {
     "resync": "both copies will be compared, and the peer gets what differs",
     "peer-gone": "the peer counts as lost now",
     "application-ended": "the peer may hand the module over to this node",
+    "check-swap": "nothing is known against a promotion of the peer",
     "ask": "the peer is asked to hand over",
     "ask-if-idle": "the peer is asked to hand over if no program uses the files",
     "verify": "",

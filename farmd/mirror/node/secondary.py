@@ -12,7 +12,7 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        answer     it has ended, or failed with an `error`
                        asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over this node has the clients, disconnects, and wants to be primary
-    both ways          register   which arbiter this node asks (`place`)
+    both ways          register   this node's arbiter (`place`) and `ack`, and what it has found there (`failover`)
                        old-application  whether a module's application may still run on this node (`may_run`)
                        unreachable  whether this node's file system takes no changes (`is_so`)
 

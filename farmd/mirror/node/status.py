@@ -18,7 +18,7 @@ from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.mirror.protocol.status import MirrorStatus
+from farmd.mirror.protocol.status import EITHER, MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
@@ -100,12 +100,16 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
     """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
+    if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
+        return "in sync, but not ready for a failover"
     is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
     if is_broken and not status.connected and why_unreachable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core would take that for a peer that does not run.
         return "this copy cannot be brought up to date until its file system is mended"
     is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
+        if status.why.endswith(EITHER) and agent.failover.trouble():
+            return status.why.replace(EITHER, f"promote node {status.record.history[-1].node}, which was primary last")
         return status.why + _snapshot_text(agent, status.phase)
     cause, step = doubt
     if not status.connected or status.newer == "peer":
@@ -141,8 +145,13 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:
     of_disk = _disk_trouble(agent, in_sync=in_sync)
     found = agent.resync.last_verify.trouble(in_sync=in_sync)
-    trouble = ". Also, ".join(filter(None, (of_disk or _trouble(agent, connected=connected), found)))
-    return {"trouble": trouble, "has_disk_trouble": bool(of_disk or found), "disk_hangs": bool(agent.hanging_disk)}
+    of_failover = "" if agent.arbiter_silence() else agent.failover.trouble()  # Else it would be said twice.
+    return {
+        "trouble": ". Also, ".join(filter(None, (of_disk or _trouble(agent, connected=connected), found, of_failover))),
+        "has_disk_trouble": bool(of_disk or found),
+        "has_failover_trouble": bool(of_failover),
+        "disk_hangs": bool(agent.hanging_disk),
+    }
 
 
 def _trouble(agent: Agent, *, connected: bool) -> str:
@@ -216,6 +225,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
         "old_application": agent.old_application.may_run_there,
+        "lacks_arbiter": bool(agent.failover.peer_fault),
     }
 
 

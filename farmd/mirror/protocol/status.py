@@ -15,6 +15,8 @@ from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_th
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
+EITHER = "promote either node"
+
 
 @dataclass(frozen=True, slots=True)
 class MirrorStatus:
@@ -157,7 +159,7 @@ def _whom_to_promote(state: MirrorState) -> str:
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if not is_equal or state.record.claim is not None:
         return "promote this node"
-    return f"promote {peer}" if theirs.claiming else "promote either node"
+    return f"promote {peer}" if theirs.claiming else EITHER
 
 
 def _why_primary(state: MirrorState) -> str:

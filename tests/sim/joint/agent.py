@@ -21,6 +21,7 @@ from farmd.mirror.connection.control import KIND
 from farmd.mirror.node import agent, arbiters
 from farmd.mirror.node.agentfiles import core_settings
 from farmd.mirror.node.calls import AgentCalls
+from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.promotion_times import PromotionTimes
@@ -197,7 +198,7 @@ class SimAgent(agent.Agent):
             journal=SimpleNamespace(is_untrusted=False, bypassed=""),
         )
         self.peer.handlers["takes-over"] = self._delay_claim
-        self.old_application = OldApplication(self.peer)
+        self.old_application, self.failover = OldApplication(self.peer), FailoverCheck(self)
         self.resync.last_verify = LastVerify(self.config, self.peer, self.folder)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)
         settings = replace(core_settings(self.config), mirror=MIRROR, wall_offset_ns=0)

@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds out whether a failover would work, before one is needed.
+
+Each node tells its peer its `ack` mode, its arbiter, and what its last reading of the register has shown. A generation
+has a random tag, so two nodes that both find theirs in the register share that register, whatever they call it.
+
+A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError, Refused, reason_and_file
+from farmd.base.lineformat import Message
+from farmd.base.tasks import Tasks
+from farmd.mirror.connection.control import KIND
+from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
+from farmd.mirror.protocol.acks import AckMode
+from farmd.mirror.protocol.arbiter import Register
+from farmd.mirror.protocol.orders import Accept
+
+if TYPE_CHECKING:
+    from farmd.mirror.node.agent import Agent
+
+_KIND = "register"
+_READ_S = 5.0
+"""A reading that takes longer counts as failed, as on a shared disk that hangs."""
+_LOOK_S = 0.005
+_STRONGEST_FIRST = list(AckMode)
+_OPERATOR = "operator"
+
+
+class FailoverCheck:
+    """What this node and its peer know against a failover."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent, self._tasks = agent, Tasks()
+        self._fault = ""
+        """Why the arbiter would not grant this node's claim; "" if nothing is known."""
+        self._readings: dict[Arbiter, asyncio.Task[Register | None]] = {}
+        self._questions = 0
+        self._heard: Message = {}
+        """The peer's last message. It outlasts the connection: a promotion comes after the peer's death."""
+        self._heard_in_session: int | None = None
+        self._answered = 0
+        """The number of the last question that the peer has answered."""
+        agent.peer.handlers[_KIND] = self._hear
+
+    # ---- reading and telling ----
+
+    async def read(self) -> Register | None:
+        """Read the register, and tell the peer how that went. None: no answer, or no shared register."""
+        arbiter = self._agent.arbiter
+        self._readings = {each: task for each, task in self._readings.items() if not task.done()}
+        if arbiter not in self._readings:  # One at a time: each reading that hangs holds a thread.
+            self._readings[arbiter] = asyncio.create_task(self._read(arbiter))
+        reading = self._readings[arbiter]
+        await asyncio.wait({reading}, timeout=_READ_S)
+        if not reading.done():
+            self._note(arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. See that it reaches it")
+        return reading.result() if reading.done() else None
+
+    async def _read(self, arbiter: Arbiter) -> Register | None:
+        if isinstance(arbiter, OperatorArbiter):  # Its register is this node's own, and shows nothing.
+            self._note(arbiter, "")
+            return None
+        record = self._agent.core.record  # First: the register has each generation before a record has it.
+        try:
+            register = await arbiter.read()
+        except (OSError, FarmError) as error:
+            self._note(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
+            return None
+        mine, found = record.generation, register.generation
+        is_lacking = record.consistent and found != mine and found.epoch <= mine.epoch
+        lacks = (
+            f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If that lasts, the nodes do "
+            "not share one arbiter: see that both mirror.toml name the same one, and that both servers see a `file:`"
+        )
+        self._note(arbiter, lacks if is_lacking else "")
+        return register
+
+    def _note(self, arbiter: Arbiter, fault: str) -> None:
+        if arbiter is self._agent.arbiter and fault != self._fault:
+            self._fault = fault
+            self.tell()
+
+    def tell(self, **more: int) -> None:
+        """Tell the peer this node's settings, and what it has found."""
+        config = self._agent.config
+        self._agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
+
+    def _hear(self, message: Message) -> None:
+        self._heard, self._heard_in_session = message, self._agent.peer.session
+        self._answered = max(self._answered, int(message.get("answers", 0)))
+        if "asks" in message:
+            self._tasks.start(self._answer(int(message["asks"])))
+
+    async def _answer(self, question: int) -> None:
+        await self.read()
+        self.tell(answers=question)
+
+    async def _ask(self) -> bool:
+        """Have the peer read the register now. Returns False if the peer should answer, and does not."""
+        if not self._said("ack") or self.peer_arbiter == _OPERATOR:
+            return True
+        question = self._questions = self._questions + 1
+        self.tell(asks=question)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_READ_S + self._agent.config.peer_timeout_s):
+                while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - or until the peer is lost
+                    await asyncio.sleep(_LOOK_S)
+        return self._answered >= question
+
+    # ---- what follows from it ----
+
+    def _said(self, field: str) -> str:
+        """What the peer has said over the present connection; "" if nothing."""
+        peer = self._agent.peer
+        is_current = peer.control is not None and self._heard_in_session == peer.session
+        return str(self._heard.get(field, "")) if is_current else ""
+
+    @property
+    def _peer(self) -> str:
+        return f"node {self._agent.config.other}"
+
+    @property
+    def peer_arbiter(self) -> str:
+        """The arbiter that the peer asks; "" while the peer is lost."""
+        return self._said("place")
+
+    @property
+    def peer_fault(self) -> str:
+        """Why the arbiter would not grant the peer's claim; "" if nothing is known."""
+        return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
+
+    def trouble(self) -> str:
+        """Why a failover between the connected nodes would fail, or break a promise; "" if nothing is known."""
+        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
+        if not arbiter:
+            return ""
+        found = []
+        fault = f"this node {self._fault}" if self._fault else self.peer_fault
+        if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
+            found.append(
+                f"this node asks the arbiter {config.arbiter}, and {self._peer} asks {arbiter}: a failover may be "
+                "refused, or give two primaries. Write the same `arbiter` into both mirror.toml"
+            )
+        elif fault:
+            found.append(f"a failover would not work: {fault}")
+        if ack and ack != config.ack:
+            found.append(
+                f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's counts. Write the "
+                "same `ack` into both mirror.toml, then stop and start the node whose file you changed"
+            )
+        return ". Also, ".join(found)
+
+    async def refuse_swap(self) -> None:
+        """Raise Refused if the peer could not be promoted. This node's own way to the arbiter does not matter."""
+        if not await self._ask():
+            raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
+        if self.peer_fault:
+            raise Refused("swap", f"nobody would be primary: {self.peer_fault}", "This node stays primary")
+
+    async def refuse_stop(self) -> None:
+        """Raise Refused if the primary could not go on without this node."""
+        await self._ask()
+        if self.peer_fault:
+            cause = f"the primary could not go on alone, and would step down: {self.peer_fault}"
+            raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")
+
+    def refuse_promotion(self) -> None:
+        """Raise Refused if the last primary was the peer, and has not kept what this node's settings promise."""
+        config, history = self._agent.config, self._agent.core.record.history
+        if not history or history[-1].node != config.other:
+            return
+        arbiter, ack = self._heard.get("place", _OPERATOR), self._heard.get("ack")
+        if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
+            cause = f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
+        elif config.arbiter == _OPERATOR != arbiter:
+            cause = f"{self._peer} asks the arbiter {arbiter}, and this node does not. It may have gone on alone"
+        else:
+            return
+        step = f"Promote {self._peer}; only if it is down and stays down"
+        raise Refused("promote", cause, step, Accept.STALE.word)
