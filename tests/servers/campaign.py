@@ -22,27 +22,25 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted
-from farmd.cluster.engine.unattended import FAREWELL_S, GRACE_S
 from farmd.lab import netns
 from farmd.lab.farm import Farm, event_ns
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP, LabPlan
 from tests.lab.conftest import lab_name
 from tests.promises import never
-from tests.servers import database
+from tests.servers import database, harms
 from tests.servers.conftest import newest_package
 from tests.servers.database import get_power, in_order, lose_power, must, other
+from tests.servers.harms import Victims
 
-_FILLED = "/var/lib/filled"
-_DAEMONS = ("farmd", "farm-engine", "farm-mirror@db")
-_DATABASE = "postgresql@15-main"
+_UNITS = {"db": "postgresql@15-main"}
 _SHORT = 30
 """So many turns if nobody says how many."""
 _ROUND = 10
@@ -65,15 +63,9 @@ class Turn:
     """Events of the node where it is now: milliseconds after the harm, type, text."""
 
 
-def _power(lab: Lab, node: str) -> None:
-    """The primary loses its power."""
-    lose_power(lab, node)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    get_power(lab, node)
-
-
-def _waiting(lab: Lab, node: str) -> None:
+def _waiting(it: Victims, node: str) -> None:
     """The primary loses its power while a client waits for a long answer: it is told that none will come."""
+    lab = it.lab
     query = ["env", "LC_ALL=C", "psql", "-h", str(VIP), "-U", "postgres", "-c", "SELECT pg_sleep(900)"]
     sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     inside = netns.enter(lab.plan.host("client1").namespace, query)
@@ -91,125 +83,20 @@ def _waiting(lab: Lab, node: str) -> None:
     get_power(lab, node)
 
 
-def _secondary(lab: Lab, node: str) -> None:
-    """The secondary loses its power."""
-    lose_power(lab, other(node))
-    database.wait_state(lab, node, "ALONE (Ready)")
-    get_power(lab, other(node))
-
-
-def _both(lab: Lab, node: str) -> int:
-    """Both lose their power, and get it back. The pause counts from then."""
-    lose_power(lab, node, other(node))
-    for each in database.PAIR:
-        lab.link_up(each, 0)
-    on_ns = time.monotonic_ns()
-    for each in database.PAIR:
-        lab.server(each).power_on()
-    for each in database.PAIR:
-        lab.server(each).wait_up()
-    return on_ns
-
-
-def _disk(lab: Lab, node: str) -> None:
-    """The primary's only disk dies, and its server goes on. Later somebody switches it off and on."""
-    lab.server(node).lose_disk()
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    lose_power(lab, node)
-    get_power(lab, node)
-
-
-def _other_disk(lab: Lab, node: str) -> None:
-    """The same on the secondary."""
-    lab.server(other(node)).lose_disk()
-    database.wait_state(lab, node, "ALONE (Ready)")
-    lose_power(lab, other(node))
-    get_power(lab, other(node))
-
-
-def _cable(lab: Lab, node: str) -> None:
-    """The primary's cable is pulled, and plugged in again."""
-    lab.link_down(node, 0)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    lab.link_up(node, 0)
-
-
-def _cables(lab: Lab, node: str) -> None:
-    """For ten seconds neither hears the other one or any voter."""
-    for each in database.PAIR:
-        lab.link_down(each, 0)
-    time.sleep(10)
-    for each in database.PAIR:
-        lab.link_up(each, 0)
-
-
-def _deaf(lab: Lab, node: str) -> None:
-    """The primary hears nobody, and everybody hears it."""
-    for each in database.NODES:
-        if each != node:
-            lab.cut(each, node)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    lab.heal()
-
-
-def _mute(lab: Lab, node: str) -> None:
-    """Nobody hears the primary, and it hears everybody."""
-    for each in database.NODES:
-        if each != node:
-            lab.cut(node, each)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    lab.heal()
-
-
-def _vote(lab: Lab, node: str) -> None:
-    """The third vote is away, and the database is handed over in the planned way meanwhile."""
-    lose_power(lab, database.NODES[2])
-    must(lab, node, "farmctl", "module", "swap", "db")
-    in_order(lab, other(node))
-    get_power(lab, database.NODES[2])
-
-
-def _full(lab: Lab, node: str) -> None:
-    """The secondary's disk is full for ten seconds."""
-    _fill(lab, other(node))
-    time.sleep(10)
-    free = must(lab, other(node), "df", "--output=avail", _FILLED).split()[-1]
-    assert free == "0", f"the disk of {other(node)} did not stay full: {free} KiB are free"
-    must(lab, other(node), "rm", _FILLED)
-
-
-def _full_here(lab: Lab, node: str) -> None:
-    """The primary's disk is full, until the other node has the database."""
-    _fill(lab, node)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    must(lab, node, "rm", _FILLED)
-
-
-def _fill(lab: Lab, node: str) -> None:
-    take = f"fallocate -l $(df --output=avail -B1 /var/lib | tail -n 1) {_FILLED}; cat /dev/zero >> {_FILLED}"
-    said = lab.server(node).run(["sh", "-c", take]).stderr
-    assert "cat: write error: No space left" in said, f"the disk of {node} did not fill: {said}"
-
-
-def _frozen(lab: Lab, node: str) -> None:
-    """Its daemons hang while its database runs on; then they wake."""
-    must(lab, node, "systemctl", "kill", "--signal=STOP", *_DAEMONS)
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-    must(lab, node, "systemctl", "kill", "--signal=CONT", *_DAEMONS)
-
-
-def _frozen_reads(lab: Lab, node: str) -> None:
-    """The same, while clients ask what needs no disk: at the VIP, and at the server's own address."""
+def _frozen_reads(it: Victims, node: str) -> None:
+    """The primary's daemons hang while clients ask what needs no disk, a program on that server among them."""
+    lab = it.lab
     time.sleep(2)  # A database that has just started is fenced at the VIP only.
     own = str(lab.plan.host(node).addresses[0].ip)
-    asks = [(str(VIP), "1"), (str(VIP), "txid_current()"), (own, "1")]
+    asks = [("client1", str(VIP), "1"), ("client1", str(VIP), "txid_current()"), ("client1", own, "1")]
+    asks.append((node, str(VIP), "1"))
     with contextlib.ExitStack() as clients:
-        answered = [clients.enter_context(database.asking_on(lab, address, text)) for address, text in asks]
-        must(lab, node, "systemctl", "kill", "--signal=STOP", *_DAEMONS)
+        answered = [clients.enter_context(database.asking_on(lab, *ask)) for ask in asks]
+        it.signal(node, "STOP", *it.daemons)
         database.wait_state(lab, other(node), "ALONE (Ready)")
         time.sleep(2)
         last = [newest() for newest in answered]
-    must(lab, node, "systemctl", "kill", "--signal=CONT", *_DAEMONS)
+    it.signal(node, "CONT", *it.daemons)
     # All servers of a lab have one clock.
     there = str(lab.plan.host(other(node)).addresses[0].ip)
     started = float(database.sql(lab, "SELECT extract(epoch FROM pg_postmaster_start_time())", there))
@@ -217,180 +104,17 @@ def _frozen_reads(lab: Lab, node: str) -> None:
     never(late, "the old database answered so long after the new one had started")
 
 
-def _engine_alone(lab: Lab, node: str) -> None:
-    """Its farmd and its mirror hang, as on a server that swaps. Its engine, which is locked in memory, goes on."""
-    must(lab, node, "systemctl", "kill", "--signal=STOP", "farmd", "farm-mirror@db")
-    database.wait_state(lab, other(node), "ALONE (Ready)")
-
-
-def _killed(lab: Lab, node: str) -> None:
-    """The database is killed, and nothing else."""
-    must(lab, node, "systemctl", "kill", "--signal=KILL", "postgresql@15-main")
-
-
-def _hung(lab: Lab, node: str) -> None:
-    """The database hangs: its processes are there, and do nothing."""
-    must(lab, node, "systemctl", "kill", "--signal=STOP", "postgresql@15-main")
-
-
-def _mirror(lab: Lab, node: str) -> None:
-    """The mirror's agent on the primary is killed."""
-    _signal_agent(lab, node, "KILL")
-
-
-def _agent(lab: Lab, node: str) -> None:
-    """The mirror's agent on the primary hangs, and its database does not: clients commit until farmd ends both."""
-    _signal_agent(lab, node, "STOP")
-
-
-def _signal_agent(lab: Lab, node: str, signal: str) -> None:
-    must(lab, node, "systemctl", "kill", "--kill-whom=main", f"--signal={signal}", "farm-mirror@db")
-    # Until then it still says that it serves, though the other node may get the database.
-    Farm(lab).wait("farmd sees that", lambda: database.state(lab, node) != "PRIM (Ready)", seconds=60)
-
-
-def _engine(lab: Lab, node: str) -> None:
-    """The primary's membership engine hangs, and nothing else."""
-    since_ns = time.time_ns()
-    must(lab, node, "systemctl", "kill", "--signal=STOP", "farm-engine")
-    # Until then it may still say that it serves, though the other node may get the database.
-    _wait_told(lab, node, since_ns, "the membership engine runs")
-
-
-def _farmd(lab: Lab, node: str) -> None:
-    """farmd is stopped on the primary, for longer than an engine waits for it; the database runs on all the time."""
-    must(lab, node, "systemctl", "stop", "farmd")
-    time.sleep(GRACE_S + FAREWELL_S + 15)
-    must(lab, node, "systemctl", "start", "farmd")
-    in_order(lab, node)
-
-
-def _headless(lab: Lab, node: str) -> None:
-    """farmd and the membership engine have ended on the primary. Its mirror and its database go on, without clients."""
-    must(lab, node, "systemctl", "stop", "farmd", "farm-engine")
-    Farm(lab).wait("the other node has it", lambda: database.state(lab, other(node)) in database.SERVES, seconds=120)
-    must(lab, node, "systemctl", "start", "farmd")
-
-
-def _stopped(lab: Lab, node: str) -> None:
-    """Somebody stops it on the primary. The other server gets it, and does not give it back."""
-    must(lab, node, "farmctl", "module", "stop", "db")
-    database.wait_state(lab, other(node), "PRIM (Ready)")
-    refused = lab.server(other(node)).run(["farmctl", "module", "swap", "db"])
-    assert f"stopped on {node}" in refused.stderr, refused
-    must(lab, node, "farmctl", "module", "start", "db")
-
-
-def _directories(lab: Lab, node: str) -> list[str]:
-    return list(json.loads(must(lab, node, "farmctl", "--json", "mirror", "status", "db"))["data"]["copies"])
-
-
-def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> None:
-    def is_told() -> bool:
-        return any(words in one["text"] for one in Farm(lab).events(node, after=-300) if event_ns(one) >= since_ns)
-
-    Farm(lab).wait(f"{node} says: {words}", is_told, seconds=60)
-
-
-def _use_other_copy(lab: Lab, node: str) -> None:
-    """Only a database that runs on the secondary's copy shows what that copy lacks."""
-    in_order(lab, node)
-    _swap(lab, node)
-
-
-def _unmounted(lab: Lab, node: str) -> None:
-    """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's covers."""
-    for each, words in ((node, "is mounted again"), (other(node), "was uncovered")):
-        at_ns = time.time_ns()
-        must(
-            lab,
-            each,
-            "sh",
-            "-c",
-            'for each; do umount "$each" || umount -l "$each"; done',
-            "sh",
-            *_directories(lab, each),
-        )
-        _wait_told(lab, each, at_ns, words)
-    _use_other_copy(lab, node)
-
-
-def _early(lab: Lab, node: str) -> None:
-    """The database is started on the secondary: by hand, at boot, and by hand after an `umount` of the covers."""
-    there = other(node)
-    assert lab.server(there).run(["systemctl", "start", _DATABASE]).returncode != 0
-    must(lab, there, "systemctl", "enable", _DATABASE)
-    lab.server(there).reboot()
-    in_order(lab, node)
-    assert lab.server(there).run(["systemctl", "is-active", _DATABASE]).returncode != 0
-    must(lab, there, "systemctl", "disable", _DATABASE)
-    # The mirror would cover them again within a second, and so win the race at times.
-    insist = f"""
-        systemctl kill --kill-whom=main --signal=STOP farm-mirror@db
-        umount "$@" && systemctl start {_DATABASE} || exit
-        systemctl kill --kill-whom=main --signal=CONT farm-mirror@db || echo farmd has ended it meanwhile
-    """
-    at_ns = time.time_ns()
-    must(lab, there, "sh", "-c", insist, "sh", *_directories(lab, there))
-    _wait_told(lab, there, at_ns, f"had to stop {_DATABASE}")
-    _use_other_copy(lab, node)
-
-
-def _swap(lab: Lab, node: str) -> None:
-    """It is handed over in the planned way."""
-    must(lab, node, "farmctl", "module", "swap", "db")
-
-
-def _drill(lab: Lab, node: str) -> None:
-    """It goes to the other node and back, and a person reads how long clients had to wait."""
-    said = must(lab, node, "farmctl", "drill", "db", "--yes")
-    assert "clients waited" in said, said
-    sys.stderr.write(said)
-
-
-def _trial(lab: Lab, node: str) -> None:
+def _trial(it: Victims, node: str) -> None:
     """The other node starts it on a clone of its copy. That harms nobody, and leaves nothing."""
-    said = must(lab, node, "farmctl", "drill", "db", "--standby")
+    said = must(it.lab, node, "farmctl", "drill", "db", "--standby")
     assert "3 databases, newest commit 2" in said, said
-    left = must(lab, other(node), "sh", "-c", "ls -A /var/lib/postgresql/15 /etc")
+    left = must(it.lab, other(node), "sh", "-c", "ls -A /var/lib/postgresql/15 /etc")
     assert "farmd-trial" not in left, left
 
 
-HARMS: dict[str, Callable[[Lab, str], int | None]] = {
-    "power": _power,
-    "waiting": _waiting,
-    "secondary": _secondary,
-    "both": _both,
-    "cable": _cable,
-    "cables": _cables,
-    "deaf": _deaf,
-    "mute": _mute,
-    "vote": _vote,
-    "full": _full,
-    "full-here": _full_here,
-    "disk": _disk,
-    "other-disk": _other_disk,
-    "frozen": _frozen,
-    "frozen-reads": _frozen_reads,
-    "engine-alone": _engine_alone,
-    "killed": _killed,
-    "hung": _hung,
-    "mirror": _mirror,
-    "agent": _agent,
-    "engine": _engine,
-    "farmd": _farmd,
-    "headless": _headless,
-    "stopped": _stopped,
-    "unmounted": _unmounted,
-    "early": _early,
-    "swap": _swap,
-    "drill": _drill,
-    "trial": _trial,
-}
-"""By name. A harm may return from when on the pause counts (CLOCK_MONOTONIC, nanoseconds)."""
-_MOVES = {"power", "waiting", "cable", "deaf", "mute", "vote", "full-here", "disk", "frozen", "frozen-reads"}
-_MOVES |= {"headless", "stopped", "unmounted", "early", "swap"}
-"""After these the other node is primary."""
+HARMS = harms.HARMS | {"waiting": _waiting, "frozen-reads": _frozen_reads, "trial": _trial}
+"""Those that any application meets, and those that need a client of PostgreSQL."""
+_MOVES = harms.MOVES | {"waiting", "frozen-reads"}
 _FAILOVERS = ("power", "power", "cable", "deaf", "mute", "frozen")
 """Those of them that take seconds, so that a thousand take one or two hours. Power cuts are chosen most often."""
 
@@ -415,7 +139,7 @@ class Campaign:
         """Do harm, and wait until everything is as it should be."""
         lab, node = self._lab, database.primary(self._lab)
         before, began_ns, at_ns = commits.count(), time.monotonic_ns(), time.time_ns()
-        counts_from_ns = HARMS[kind](lab, node) or began_ns
+        counts_from_ns = HARMS[kind](Victims(lab, _UNITS), node) or began_ns
         now = other(node) if kind in _MOVES else database.primary(lab)
         if self._hurries:
             database.wait_state(lab, now, "PRIM (Ready)")

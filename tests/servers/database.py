@@ -174,18 +174,18 @@ def sql(lab: Lab, text: str, address: str = str(VIP)) -> str:
     return done.stdout
 
 
-def state(lab: Lab, node: str) -> str:
+def state(lab: Lab, node: str, name: str = "db") -> str:
     """The module's state on a server; "" if its farmd does not answer."""
     try:
-        module = lab.api(node).module("db").data
+        module = lab.api(node).module(name).data
     except FarmError:
         return ""
     return f"{module['state']} ({module['readiness']})"
 
 
-def wait_state(lab: Lab, node: str, wanted: str, seconds: float = 120) -> None:
-    """Until the module's state begins like this."""
-    Farm(lab).wait(f"the module is {wanted} on {node}", lambda: state(lab, node).startswith(wanted), seconds=seconds)
+def wait_state(lab: Lab, node: str, wanted: str | tuple[str, ...], seconds: float = 120, name: str = "db") -> None:
+    """Until the module's state begins like this, or like one of these."""
+    Farm(lab).wait(f"{name} is {wanted} on {node}", lambda: state(lab, node, name).startswith(wanted), seconds=seconds)
 
 
 def in_order(lab: Lab, primary: str) -> None:
@@ -237,9 +237,10 @@ def committing_clients(lab: Lab, folder: Path, address: str = str(VIP), kept_at:
 
 
 @contextlib.contextmanager
-def _client(lab: Lab, script: str, out: IO[bytes] | int) -> Iterator[None]:
-    """A script of bash on the client's host, until the block ends."""
-    inside = netns.enter(lab.plan.host("client1").namespace, ["bash", "-c", script])
+def _client(lab: Lab, script: str, out: IO[bytes] | int, host: str = "client1") -> Iterator[None]:
+    """A script of bash on the client's host or on a server, until the block ends."""
+    bash = ["bash", "-c", script]
+    inside = lab.server(host).command(bash) if host in NODES else netns.enter(lab.plan.host(host).namespace, bash)
     process = subprocess.Popen(inside, stdout=out, stderr=subprocess.DEVNULL, start_new_session=True)
     try:
         yield
@@ -249,19 +250,19 @@ def _client(lab: Lab, script: str, out: IO[bytes] | int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def asking_on(lab: Lab, address: str, text: str) -> Iterator[Callable[[], float]]:
-    """One connection that asks for the value `text` again and again, with asynchronous commits.
+def asking_on(lab: Lab, host: str, address: str, text: str) -> Iterator[Callable[[], float]]:
+    """One connection from `host` that asks for the value `text` again and again, with asynchronous commits.
 
     Yields what says when the server made the last answer that has come: seconds since 1970, 0 before the first.
     """
     text = f"SELECT extract(epoch FROM clock_timestamp()), {text}"
     script = f"psql -h {address} -U postgres -Atq <<< 'SET synchronous_commit = off; {text} \\watch 0.02'"
-    with tempfile.NamedTemporaryFile() as out, _client(lab, script, out):
+    with tempfile.NamedTemporaryFile() as out, _client(lab, script, out, host):
 
         def newest() -> float:
             return max(map(float, re.findall(r"(?m)^([\d.]+)\|", Path(out.name).read_text())), default=0.0)
 
-        Farm(lab).wait(f"{address} answers", lambda: newest() > 0)
+        Farm(lab).wait(f"{address} answers {host}", lambda: newest() > 0)
         yield newest
 
 

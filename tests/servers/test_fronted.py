@@ -29,6 +29,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers import database
+from tests.servers.campaign import Campaign
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, Commits, committing_clients, goes_on, in_order, must, other
 from tests.servers.documents import recipe
@@ -84,17 +85,22 @@ def test_clients_of_pgbouncer_see_no_error_in_a_swap(make_servers: MakeServers, 
     assert len({commit.server for commit in commits.seen()}) == SWAPS + 1
 
 
-def test_haproxy_follows_the_primary(make_servers: MakeServers, package: Path, tmp_path: Path) -> None:
-    lab = make_servers(len(NODES), clients=1, packages=database.PACKAGES, delivery=Delivery.EXTERNAL)
+@pytest.fixture(scope="module")
+def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.TempPathFactory) -> Lab:
+    """The database behind HAProxy."""
+    lab = module_servers(len(NODES), clients=1, packages=database.PACKAGES, delivery=Delivery.EXTERNAL)
     balancer = lab.plan.host("balancer").namespace
     # `farmctl init` refuses a VIP for which another host answers.
     netns.ip_batch(balancer, f"address del {VIP}/32 dev eth0\n")
     database.form_farm(lab, package, delivery="external")
     netns.ip_batch(balancer, f"address add {VIP}/32 dev eth0\n")
-    start_haproxy(lab, tmp_path)
+    start_haproxy(lab, tmp_path_factory.mktemp("haproxy"))
     database.add_database(lab)
-    assert health(lab) == [200, 503, 503]
+    return lab
 
+
+def test_haproxy_follows_the_primary(lab: Lab, tmp_path: Path) -> None:
+    assert health(lab) == [200, 503, 503]
     with committing_clients(lab, tmp_path) as commits, watching_health(lab) as said_yes:
         began_ns = time.monotonic_ns()
         must(lab, "node1", "farmctl", "module", "swap", "db")
@@ -114,7 +120,18 @@ def test_haproxy_follows_the_primary(make_servers: MakeServers, package: Path, t
     say(f"{commits.count()} commits")
     # Two that say yes at the same time would take turns here.
     assert [node for node, _ in groupby(said_yes)] == ["node1", "node2", "node1"]
-    for node in reversed(PAIR):
+
+
+@pytest.mark.parametrize("harm", ["cable", "frozen-reads"])
+def test_haproxy_leaves_a_primary_that_runs_on(lab: Lab, tmp_path: Path, harm: str) -> None:
+    with watching_health(lab) as said_yes:
+        (turn,) = Campaign(lab, tmp_path).turns([harm])
+    assert [node for node, _ in groupby(said_yes)] == [turn.node, other(turn.node)]
+
+
+def test_no_server_asks_for_the_clients_of_a_stopped_module(lab: Lab) -> None:
+    primary = database.primary(lab)
+    for node in (other(primary), primary):
         must(lab, node, "farmctl", "module", "stop", "db")
     assert health(lab) == [503, 503, 503]
 

@@ -7,7 +7,6 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -17,8 +16,9 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import Told, asking, go_on
-from tests.servers.database import NODES, PAIR, add_module, form_farm, get_power, lose_power, must, other, wait_listed
+from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_power, must, other, state
 from tests.servers.documents import recipe
+from tests.servers.harms import HARMS, MOVES, Victims
 
 pytestmark = pytest.mark.lab
 
@@ -138,61 +138,17 @@ def boot_sector(folder: Path) -> bytes:
     return disk.read_bytes().ljust(1 << 20, b"\0")
 
 
-def swap(lab: Lab, node: str) -> None:
-    """Each is handed over in the planned way."""
-    gather(lab, other(node))
-
-
-def pull_cable(lab: Lab, node: str) -> None:
-    """The primary's cable is pulled, and plugged in again."""
-    lab.link_down(node, 0)
-    wait_alone(lab, other(node))
-    lab.link_up(node, 0)
-
-
-def cut_power(lab: Lab, node: str) -> None:
-    """The primary loses its power, and gets it back."""
-    lose_power(lab, node)
-    wait_alone(lab, other(node))
-    get_power(lab, node)
-
-
-def cut_one_way(lab: Lab, node: str) -> None:
-    """The primary hears no other server, and all hear it."""
-    for each in NODES:
-        if each != node:
-            lab.cut(each, node)
-    wait_alone(lab, other(node))
-    lab.heal()
-
-
-def freeze_daemons(lab: Lab, node: str) -> None:
-    """The primary's daemons hang while its applications run on; then they wake."""
-    daemons = ["farmd", "farm-engine", *(f"farm-mirror@{name}" for name in UNITS)]
-    must(lab, node, "systemctl", "kill", "--signal=STOP", *daemons)
-    wait_alone(lab, other(node))
-    must(lab, node, "systemctl", "kill", "--signal=CONT", *daemons)
-
-
-def kill_applications(lab: Lab, node: str) -> None:
-    """All processes of the applications are killed."""
-    kill(lab, node, "all", list(UNITS.values()))
-
-
-def kill_mirrors(lab: Lab, node: str) -> None:
-    """The mirrors' processes on the primary are killed."""
-    kill(lab, node, "main", [f"farm-mirror@{name}" for name in UNITS])
-
-
-@pytest.mark.parametrize(
-    "harm", [swap, cut_power, pull_cable, cut_one_way, freeze_daemons, kill_applications, kill_mirrors]
-)
-def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: Callable[[Lab, str], None]) -> None:
+@pytest.mark.parametrize("harm", HARMS)
+def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
+    # farmd sees that an application hangs only if it has a question for it.
+    victims = Victims(lab, {"mariadb": UNITS["mariadb"]} if harm == "hung" else UNITS)
     node = primaries(lab)["mariadb"]
     gather(lab, node)
     with asking(lab, tmp_path, ASKS) as told:
         began = time.time()
-        harm(lab, node)
+        HARMS[harm](victims, node)
+        if harm in MOVES:
+            victims.wait_in_order(other(node))
         go_on(lab, told)
         now = primaries(lab)
     report(told, began)
@@ -217,7 +173,7 @@ def test_the_second_server_goes_on_when_the_first_stays_off(lab: Lab, tmp_path: 
     with asking(lab, tmp_path, ASKS) as told:
         began = time.time()
         lose_power(lab, "node1")
-        wait_alone(lab, "node2")
+        Victims(lab, UNITS).wait("node2", "ALONE (Ready)")
     report(told, began)
     assert damaged_files(lab, "node2", told) == []
 
@@ -245,12 +201,6 @@ def firebird(lab: Lab, node: str, text: str) -> str:
     return done.stdout
 
 
-def state(lab: Lab, node: str, name: str) -> str:
-    """A module's state on a server. Raises FarmError if its farmd does not answer."""
-    module = lab.api(node).module(name).data
-    return f"{module['state']} ({module['readiness']})"
-
-
 def primaries(lab: Lab) -> dict[str, str]:
     """The node that has each module, when all of them have a secondary that is ready."""
     found: dict[str, str] = {}
@@ -270,24 +220,6 @@ def gather(lab: Lab, node: str) -> None:
         if primary != node:
             must(lab, primary, "farmctl", "module", "swap", name)
     assert primaries(lab) == dict.fromkeys(UNITS, node)
-
-
-def wait_alone(lab: Lab, node: str) -> None:
-    """Until this node runs all of them without the other one."""
-    for name in UNITS:
-        wait_listed(lab, node, name, "ALONE  Ready")
-
-
-def kill(lab: Lab, node: str, whom: str, units: list[str]) -> None:
-    """kill -9 of `all` processes of these units, or of the `main` one; returns when systemd has seen them end."""
-
-    def main_pids() -> set[str]:
-        return set(must(lab, node, "systemctl", "show", "--value", "--property=MainPID", *units).split())
-
-    before = main_pids()
-    assert "0" not in before
-    must(lab, node, "systemctl", "kill", f"--kill-whom={whom}", "--signal=KILL", *units)
-    Farm(lab).wait("they have ended", lambda: before.isdisjoint(main_pids()), seconds=60)
 
 
 def damaged_files(lab: Lab, node: str, told: list[Told]) -> list[str]:
