@@ -5,20 +5,25 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from pathlib import Path
 
 import pytest
 
+from farmd.filter import waiting
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
+from tests.servers.counting import add_counter, ask_counter, asking
+from tests.servers.database import must
 from tests.servers.test_cluster import ctl, nobody_notices
 
 pytestmark = pytest.mark.lab
 
 NODES = ["node1", "node2", "node3"]
+COUNTER_PORT = 7001
 
 
 @pytest.fixture(scope="module")
@@ -77,3 +82,16 @@ def test_the_last_version_upgrades_the_cluster_to_this_one(lab: Lab, package: Pa
     version = package.name.split("_")[1]
     for node in NODES:
         assert lab.server(node).run(["dpkg-query", "--showformat=${Version}", "--show", "farmd"]).stdout == version
+
+
+def test_a_primary_that_goes_back_to_the_last_version_serves_on(lab: Lab, previous: Path, tmp_path: Path) -> None:
+    add_counter(lab, "counter", COUNTER_PORT)
+    server, ask = lab.server("node1"), ask_counter(str(VIP), COUNTER_PORT)
+    server.path("/var/tmp/old.deb").write_bytes(previous.read_bytes())
+    with asking(lab, tmp_path, {"counter": ask}):
+        must(lab, "node1", "dpkg", "--install", "/var/tmp/old.deb")
+        Farm(lab).wait_serving(NODES, seconds=60)
+        waits = server.path(str(waiting.folder(Path("/sys/fs/bpf/farmd"))))
+        Farm(lab).wait("the filter of before is in place", lambda: not waits.exists(), seconds=60)
+        time.sleep(3)  # What this version has left in the kernel has no lease any more.
+        Farm(lab).wait("a program on the primary is answered", lambda: bool(server.run(["sh", "-c", ask]).stdout))
