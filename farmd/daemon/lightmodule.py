@@ -18,6 +18,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.shares import own_group
+from farmd.daemon.strays import StraySweep
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
@@ -27,8 +28,6 @@ from farmd.modules.singleowner import OwnerSeen, SingleOwner
 
 _LOOK_S = 0.5
 """How often to look when nothing tells of a change."""
-_CLEAR_S = 10.0
-"""Seconds between checks whether another program has started the application where it must not run."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
@@ -50,7 +49,7 @@ class LightModule:
         self._news = asyncio.Event()
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
         self._will = config.engine_socket.with_name(WILLS) / keeper.config.name
-        self._clear_at_s = 0.0
+        self._strays = StraySweep(keeper)
         self._waits_until_s = time.monotonic() + _BEGINS_S
         keeper.machine.allowed = False
         keeper.elsewhere = self._owner
@@ -102,7 +101,7 @@ class LightModule:
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
             await own_group(self._engine, self._config, report, self._group, bool(self._keeper.serving) or keeps)
-        await self._end_strays()
+        await self._strays.look(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
     def _leave_will(self, text: str) -> None:
         """Write down how to end the job without farmd; an empty `text` removes the file.
@@ -116,18 +115,6 @@ class LightModule:
             elif not self._will.exists() or self._will.read_text() != text:
                 self._will.parent.mkdir(mode=0o700, exist_ok=True)
                 self._will.write_text(text)
-
-    async def _end_strays(self) -> None:
-        """End the application here while another node owns it: systemd starts enabled services at boot.
-
-        Raises FarmError.
-        """
-        now_s = time.monotonic()
-        if self._keeper.machine.runs or self._keeper.is_paused or not self._owner.is_elsewhere:
-            self._clear_at_s = now_s
-        elif now_s >= self._clear_at_s:
-            self._clear_at_s = now_s + _CLEAR_S
-            await self._keeper.clear(but=self._others)
 
     def _look(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
         me, view = self._config.me.id, report.view

@@ -27,6 +27,7 @@ from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.moduleplan import undecided
 from farmd.daemon.pairclients import PairClients, rule_book
 from farmd.daemon.pairfitness import PairFitness
+from farmd.daemon.strays import StraySweep
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.host.waking import wake
@@ -101,8 +102,8 @@ class MirrorModule:
         """A person wants the other node to be primary, and the application has not written everything yet."""
         self._group = next((group.index for group in config.groups if group.name == keeper.config.name), None)
         self._had_clients: bool | None = None
-        self._trouble = ""
-        self._start_at_s = 0.0
+        self._strays = StraySweep(keeper)
+        self._trouble, self._start_at_s = "", 0.0
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._has_said_packing = False
@@ -345,12 +346,11 @@ class MirrorModule:
             if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._start_mirror()
             return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
+        seen, is_barred = self._copy_of(status), bool(status.get("barred"))
         with suppress(FarmError):  # Barred: somebody may have unmounted the covers, and started the application below.
-            if status.get("barred") and not (self._keeper.machine.runs or self._keeper.is_paused):
-                await self._keeper.clear()
+            await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._keeper.machine.runs:
                 await self._mirrors.order(self._mirror.name, "application-ended", {})
-        seen = self._copy_of(status)
         if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
                 self._keeper.first_mark.unlink(missing_ok=True)

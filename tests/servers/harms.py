@@ -301,11 +301,18 @@ def _unmounted(it: Victims, node: str) -> None:
 def _early(it: Victims, node: str) -> None:
     """The application is started on the secondary: by hand, at boot, and by hand after an `umount` of the covers."""
     lab, there, units = it.lab, other(node), it.units.values()
-    assert [unit for unit in units if lab.server(there).run(["systemctl", "start", unit]).returncode == 0] == []
+
+    def is_ended() -> bool:
+        return set(lab.server(there).run(["systemctl", "is-active", *units]).stdout.split()) <= {"inactive", "failed"}
+
+    for directory in _directories(it, there):
+        assert must(lab, there, "findmnt", "-no", "SOURCE", "-T", directory).split()[-1].startswith("farmd-cover")
+    lab.server(there).run(["systemctl", "start", *units])  # A database fails; a file server starts without its files.
+    Farm(lab).wait("none runs on the secondary", is_ended, seconds=60)
     must(lab, there, "systemctl", "enable", *units)
     lab.server(there).reboot()
     it.wait_in_order(node)
-    assert lab.server(there).run(["systemctl", "is-active", *units]).returncode != 0
+    Farm(lab).wait("none runs on the secondary after its boot", is_ended, seconds=60)
     must(lab, there, "systemctl", "disable", *units)
     for one, agent, unit in zip(it.each(), it.agents, units, strict=True):
         # The mirror would cover them again within a second, and so win the race at times.

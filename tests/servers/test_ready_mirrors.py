@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import sys
 import time
@@ -144,7 +145,7 @@ def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: str)
     victims = Victims(lab, {"mariadb": UNITS["mariadb"]} if harm == "hung" else UNITS)
     node = primaries(lab)["mariadb"]
     gather(lab, node)
-    with asking(lab, tmp_path, ASKS) as told:
+    with asking(lab, tmp_path, impatient(ASKS) if harm in ("both", "all") else ASKS) as told:
         began = time.time()
         HARMS[harm](victims, node)
         if harm in MOVES:
@@ -191,6 +192,11 @@ def test_a_purged_farmd_leaves_the_files_of_its_mirrors(lab: Lab) -> None:
     must(lab, "node2", "apt-get", "-qy", "purge", "farmd")
     assert must(lab, "node2", "find", "/var/lib/mysql", "-name", "t.ibd") == "/var/lib/mysql/d/t.ibd\n"
     assert lab.server("node2").run(["test", "-e", "/var/lib/farmd"]).returncode == 1
+
+
+def impatient(asks: dict[str, str]) -> dict[str, str]:
+    """Clients that give up by themselves: when both servers have lost their power, neither knows whom to wake."""
+    return {name: f"timeout 30 bash -c {shlex.quote(ask)}" for name, ask in asks.items()}
 
 
 def firebird(lab: Lab, node: str, text: str) -> str:

@@ -314,6 +314,20 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
     assert "Start the other server" not in obstacle.way_out
 
 
+@pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
+def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role: str, looks: int) -> None:
+    """Samba and Firebird start at boot without their data, and would be taken for the application at a takeover."""
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock(is_paused=False)
+    mirrors.status.return_value = STATUS | {"role": role, "why": ""}
+    module = module_with(mirrors, keeper, AsyncMock())
+    keeper.machine.runs = False
+
+    for _ in range(3):
+        asyncio.run(module._tend_mirror())
+
+    assert keeper.clear.await_count == looks
+
+
 def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
     mirrors, keeper, engine, nodes = AsyncMock(on_news={}), MagicMock(), AsyncMock(), AsyncMock()
     new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
