@@ -30,6 +30,7 @@ PACKAGES = (
     *("apache2", "postgresql", "libvirt-daemon-system", "libvirt-clients", "iptables"),
 )
 SHARE = "[share]\npath = /srv/share\nguest ok = yes\nread only = no\nforce user = root\n"
+SHARE += "[flushed]\ncopy = share\nsync always = yes\n"
 FIREBIRD = "localhost:/var/lib/firebird/3.0/data/d.fdb"
 GUEST_PORT, PAGE_PORT, STORE_PORT = 8081, 8082, 8080
 GUEST = "-accel tcg -m 16 -nic none -drive file=disk,format=raw,cache=writethrough\n"
@@ -145,7 +146,7 @@ def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: str)
     victims = Victims(lab, {"mariadb": UNITS["mariadb"]} if harm == "hung" else UNITS)
     node = primaries(lab)["mariadb"]
     gather(lab, node)
-    with asking(lab, tmp_path, impatient(ASKS) if harm in ("both", "all") else ASKS) as told:
+    with asking(lab, tmp_path, asks_for_a_black_out() if harm in ("both", "all") else ASKS) as told:
         began = time.time()
         HARMS[harm](victims, node)
         if harm in MOVES:
@@ -194,8 +195,11 @@ def test_a_purged_farmd_leaves_the_files_of_its_mirrors(lab: Lab) -> None:
     assert lab.server("node2").run(["test", "-e", "/var/lib/farmd"]).returncode == 1
 
 
-def impatient(asks: dict[str, str]) -> dict[str, str]:
-    """Clients that give up by themselves: when both servers have lost their power, neither knows whom to wake."""
+def asks_for_a_black_out() -> dict[str, str]:
+    """When both servers lose their power, only what was flushed is promised, and neither knows whom to wake."""
+    asks = ASKS | {"samba": ASKS["samba"].replace("/share", "/flushed")}
+    for name in ("counter", "store"):  # A rename is on the disk when the next number is.
+        asks[name] += " | { read -r n found && echo $((n-1)) $found; }"
     return {name: f"timeout 30 bash -c {shlex.quote(ask)}" for name, ask in asks.items()}
 
 
