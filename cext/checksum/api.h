@@ -34,8 +34,8 @@ struct checksum_options {
 	int out_fd;
 	int report_fd;	       // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
 	const char *memo_path; // this side's memo; NULL: none, so everything is read
-	// Not 0: the memo is valid for runs with this number, in place of one mount. The caller keeps the file system
-	// mounted while it uses the number.
+	// Not 0: the memo is valid for all runs that give this number, even through different mounts. The caller keeps
+	// the file system mounted while it uses the number.
 	uint64_t memo_scope;
 	// A file that says that the copy is still as before the resync. The target empties it durably before its first
 	// change. NULL: none.

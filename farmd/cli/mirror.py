@@ -176,7 +176,7 @@ def status(
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has a bad disk or arbiter, or differs")
+        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has trouble, or could not fail over")
     ] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""

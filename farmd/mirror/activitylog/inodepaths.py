@@ -169,7 +169,7 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
         if any(_stat(root, each) is None for each in folders):
-            list(_paths_of_inodes(root, (), lambda path: len(path) >= _PATH_MAX))
+            list(_paths_of_inodes(root, (), lambda path: len(path) >= _PATH_MAX))  # Opens every directory.
     except OSError:
         return True
     return False
@@ -194,8 +194,9 @@ def _stat(root: int, handle: bytes) -> os.stat_result | None:
 def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
     """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts.
 
-    Without `numbers` it only opens all directories. It then lists none whose link count shows that it has none below:
-    most files are in such directories. Btrfs gives every directory the link count 1, so there all are listed.
+    Without `numbers` it only opens all directories. It then does not list a directory whose link count shows that it
+    has no subdirectories: most files are in such directories.
+    Btrfs gives every directory the link count 1, so there all are listed.
     """
     folders = [b""]
     while folders:

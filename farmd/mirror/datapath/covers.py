@@ -117,8 +117,8 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
     with suppress(OSError):  # as on a full disk; the refusal matters more
         if not (folder / BYPASSED).exists():
             replace_file(folder / BYPASSED, os.fsencode(path))
-    cause = f"programs have files open in the backing directory, without the mirror: {', '.join(programs)}"
-    return Refused(str(path), cause, "Stop or unmount them, and start them again when this node is primary")
+    cause = f"these can write to the backing directory without the mirror: {', '.join(programs)}"
+    return Refused(str(path), cause, "Stop the programs, and unmount or detach the rest, until this node is primary")
 
 
 def close_copies(folder: Path) -> None:

@@ -25,7 +25,7 @@ _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d
 def users(directory: Path, ignored: str, covered: Path | None = None) -> list[str]:
     """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
 
-    `ignored`: the names of folders by which the mirror's own processes reach the directory.
+    `ignored`: paths that contain this piece, such as `covers.BACKING`, are the mirror's own and do not count.
 
     `covered`: another path to the backing directory, if `directory` is covered. Only the agent gives it, so this
     process and its children do not count then. Other mounts of the directory do: no cover lies over them.
@@ -67,7 +67,7 @@ def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str
     """As `users`, for a mounted file system (`Mount.device`). Asks that file system nothing: its disk may hang.
 
     `own`: the mirror's folder; the loop device of its image does not count. `below`: only paths below it count.
-    Without that it also finds programs that stayed after `umount -l`.
+    With the default `below` it also finds programs that stayed after `umount -l`.
     """
     table = MountTable()
     found = _programs(_processes(), lambda link: _device_of(link) == device and link.readlink().is_relative_to(below))

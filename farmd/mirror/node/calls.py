@@ -148,7 +148,7 @@ class AgentCalls:
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if the order would end a healthy primary's service, because the peer lacks the arbiter.
 
-        A `stop` with `lossless` is farmd's own: it removes the module.
+        farmd sends `stop` with `lossless` when it removes a module. That order is never refused here.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("lossless")
         if verb == "swap" and agent.core.status().peer_sync is PeerSync.SYNCED and not agent.hanging_disk:

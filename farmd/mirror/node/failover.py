@@ -34,7 +34,7 @@ _OPERATOR = "operator"
 
 
 class FailoverCheck:
-    """What this node and its peer know against a failover."""
+    """The reasons, known to this node or its peer, why a failover would fail."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent, self._tasks = agent, Tasks()
@@ -60,7 +60,7 @@ class FailoverCheck:
         reading = self._readings[arbiter]
         await asyncio.wait({reading}, timeout=_READ_S)
         if not reading.done():
-            self._note(arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. See that it reaches it")
+            self._note(arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the way to the arbiter")
         return reading.result() if reading.done() else None
 
     async def _read(self, arbiter: Arbiter) -> Register | None:
@@ -77,7 +77,7 @@ class FailoverCheck:
         is_lacking = record.consistent and found != mine and found.epoch <= mine.epoch
         lacks = (
             f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If that lasts, the nodes do "
-            "not share one arbiter: see that both mirror.toml name the same one, and that both servers see a `file:`"
+            "not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
         self._note(arbiter, lacks if is_lacking else "")
         return register
@@ -183,5 +183,5 @@ class FailoverCheck:
             cause = f"{self._peer} asks the arbiter {arbiter}, and this node does not. It may have gone on alone"
         else:
             return
-        step = f"Promote {self._peer}; only if it is down and stays down"
+        step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"
         raise Refused("promote", cause, step, Accept.STALE.word)

@@ -52,7 +52,7 @@ _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
 _MEMO_SCOPE = secrets.randbits(63)
-"""Keeps the memo valid from one child to the next. Each has a new bind mount, while this agent keeps the copy open."""
+"""Each child has a new bind mount. The memo stays valid, because this agent keeps the file system mounted."""
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 

@@ -99,7 +99,7 @@ class Options:
     name: str = ""
     """What errors call the tree, if `root` means nothing to people."""
     memo_scope: int = 0
-    """Not 0: `memo` is valid for runs with this number, in place of one mount. See `api.h`."""
+    """Not 0: `memo` is valid for all runs that give this number, even through different mounts. See `api.h`."""
 
 
 @dataclass(frozen=True, slots=True)
