@@ -91,7 +91,8 @@ static int do_link(struct job *job)
 	int error = fd < 0 ? fd : inode_link(fd, job->fd, job->name);
 
 	fid_put(job->other, fd);
-	if (!error && job->receiver->open_files > job->receiver->open_limit) // room for the next O_TMPFILE: fid_add()
+	// The file has a name now, so it need not stay open. That makes room for the next O_TMPFILE (see fid_add).
+	if (!error && job->receiver->open_files > job->receiver->open_limit)
 		fid_close(job->receiver, job->other);
 	return error;
 }

@@ -73,7 +73,7 @@ void do_link(struct worker *worker)
 
 // The file is about to lose this name. Keeps it open, because a program may be using it. Returns the file's
 // inode_stripe(), or the parent's if the file is unknown. The caller holds that lock while it sends the removal, so
-// that the frame of a running copy from the file comes first.
+// that a copy_file_range that is reading this file sends its frame first.
 static pthread_rwlock_t *keep_open(struct mirror *fs, struct inode *parent, const char *name)
 {
 	struct inode *inode;

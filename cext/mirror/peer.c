@@ -290,7 +290,7 @@ void *peer_clock(void *context)
 		watch_peer(fs);
 		if (ticks % 20 == 0)
 			times_send_all(fs);
-		// A worker ends when the connection does, as after `umount -f`. The mount may still be listed then.
+		// Workers end with the FUSE connection, as after `umount -f`. The mount may still be listed then.
 		if (!atomic_load(&fs->stopping) && atomic_load(&fs->alive) < fs->workers && aborted_ticks++ % 20 == 0)
 			event_say(fs, MIRROR_EVENT_ABORTED, 0, "");
 	}

@@ -76,7 +76,7 @@ void do_lseek(struct worker *worker)
 	reply(worker, found < 0 ? (int)found : 0, &out, sizeof(out));
 }
 
-// A peer may not have a file that has lost its name, even if it has learned the file's fid.
+// The peer may lack a file that has lost its name, even if it has learned the file's fid.
 static bool peer_may_lack(struct mirror *fs, const struct inode *inode)
 {
 	HOLD_LOCK(&fs->stream_lock);

@@ -31,6 +31,9 @@ _ORDER_S = 60.0
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Even if programs have files open there")]
+ForceStopOption = Annotated[
+    bool, typer.Option("--force", help="Even if programs have files open there, or the primary could not go on alone")
+]
 ArbiterOption = Annotated[
     str,
     typer.Option("--arbiter", help="operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET, etcd://HOST:2379"),
@@ -160,7 +163,7 @@ def remove(session: Session, name: NameArgument) -> None:
 
 
 @verb()
-def stop(session: Session, name: NameArgument, force: ForceOption = False) -> None:
+def stop(session: Session, name: NameArgument, force: ForceStopOption = False) -> None:
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds what holds files of a directory: programs, loop devices, swap files, overlays and other mounts.
 
-A cover stops only those who come later, and who come by the directory's path. What this module finds can go on writing.
+A cover stops a program only if it opens a file later, and by the directory's path.
+What this module finds can go on writing.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
 
     `ignored`: paths that contain this piece, such as `covers.BACKING`, are the mirror's own and do not count.
 
-    `covered`: another path to the backing directory, if `directory` is covered. Only the agent gives it, so this
-    process and its children do not count then. Other mounts of the directory do: no cover lies over them.
+    `covered`: another path to the backing directory, if `directory` is covered. The caller is then the agent, so this
+    process and its children are left out. Other mounts of the directory are reported, because no cover lies over them.
     """
     real = covered or directory
     device, own, table = _device_of(real), _own_processes() if covered else set(), MountTable()

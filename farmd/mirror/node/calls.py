@@ -146,7 +146,7 @@ class AgentCalls:
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
-        """Raise Refused if the order would end a healthy primary's service, because the peer lacks the arbiter.
+        """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
 
         farmd sends `stop` with `lossless` when it removes a module. That order is never refused here.
         """
@@ -234,7 +234,7 @@ class AgentCalls:
         config, folder = self._agent.config, self._agent.folder.resolve()
         if not self._agent.primary.is_mounted:
             return
-        step = "Stop them first; with --force they get errors on their open files"
+        step = "Stop or detach them first; with --force they get errors on their open files"
         for path in config.paths:
             if found := users_of_device(top(path).device, folder, below=path):
                 raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)

@@ -167,7 +167,8 @@ class Comparisons:
         differences = await asyncio.to_thread(
             sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
         )
-        if found and not self._resync.last_verify.differences:  # Only a verify that ends may take a finding back.
+        # An unfinished verify must not overwrite the differences that an earlier one found.
+        if found and not self._resync.last_verify.differences:
             self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
 
     def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:

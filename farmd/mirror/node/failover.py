@@ -2,7 +2,8 @@
 """Finds out whether a failover would work, before one is needed.
 
 Each node tells its peer its `ack` mode, its arbiter, and what its last reading of the register has shown. A generation
-has a random tag, so two nodes that both find theirs in the register share that register, whatever they call it.
+has a random tag. So if each node reads its own generation from its arbiter, both use the same register, even if their
+`arbiter` settings differ.
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
 """
@@ -67,7 +68,8 @@ class FailoverCheck:
         if isinstance(arbiter, OperatorArbiter):  # Its register is this node's own, and shows nothing.
             self._note(arbiter, "")
             return None
-        record = self._agent.core.record  # First: the register has each generation before a record has it.
+        # Take the record first: a new generation reaches the register before the record, so the register cannot lag.
+        record = self._agent.core.record
         try:
             register = await arbiter.read()
         except (OSError, FarmError) as error:
@@ -172,7 +174,7 @@ class FailoverCheck:
             raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")
 
     def refuse_promotion(self) -> None:
-        """Raise Refused if the last primary was the peer, and has not kept what this node's settings promise."""
+        """Raise Refused if the peer was primary last, with a weaker `ack`, or if only this node has `operator`."""
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:
             return

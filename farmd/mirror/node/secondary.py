@@ -6,13 +6,13 @@ Messages between the two agents, beside those of the core. The field `KIND` name
     from the primary   announce   what the connection with this `token` is for: `kind`, and what that needs
                        names      `paths` that the comparison with this `token` looks at
                        pace       how fast the comparison may read: `read_bytes_s`
-                       verified   what the last verify has found (`lastverify`)
+                       verified   what the last verify has found; see `lastverify.py`
     to the primary     progress   counters of the work with this `token`
                        found      some of its `findings`
                        answer     it has ended, or failed with an `error`
                        asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over this node has the clients, disconnects, and wants to be primary
-    both ways          register   this node's arbiter (`place`) and `ack`, and what it has found there (`failover`)
+    both ways          register   this node's arbiter (`place`), its `ack`, and why a claim would fail (`fault`)
                        old-application  whether a module's application may still run on this node (`may_run`)
                        unreachable  whether this node's file system takes no changes (`is_so`)
 

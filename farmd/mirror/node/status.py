@@ -137,7 +137,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"
         return f"the last verify found that the copy of {peer} differs from this one", step
     if agent.peer.has_unreachable_copy and not agent.hanging_disk:
-        step = "To go on without it, promote this node, which refuses if something would be lost"
+        step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
         return f"the copy of {peer} cannot serve until its file system is mended", step
     return None
 

@@ -90,7 +90,10 @@ class Options:
     from_disk: bool = False
     """Read contents from the disk itself. The page cache would also show data that the disk failed to write."""
     settled_ns: int = 0
-    """Every write to the source that began before this `time.time_ns()` has ended. 0: none is under way."""
+    """Every write to the source that began before this `time.time_ns()` has ended.
+
+    0: the run assumes that no write is under way when it begins.
+    """
     before: Path | None = None
     """The file with the node's record from before the resync (`CopySnapshot.before`). It need not exist.
 
