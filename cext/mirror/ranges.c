@@ -76,7 +76,7 @@ void do_lseek(struct worker *worker)
 	reply(worker, found < 0 ? (int)found : 0, &out, sizeof(out));
 }
 
-// The peer may lack a file that has lost its name, even if it has learned the file's fid.
+// If a file has lost its name, the peer may no longer have that file, even if the peer knows its fid.
 static bool peer_may_lack(struct mirror *fs, const struct inode *inode)
 {
 	HOLD_LOCK(&fs->stream_lock);

@@ -32,7 +32,7 @@ _ORDER_S = 60.0
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Even if programs have files open there")]
 ForceStopOption = Annotated[
-    bool, typer.Option("--force", help="Even if programs have files open there, or the primary could not go on alone")
+    bool, typer.Option("--force", help="Even if programs have files open there, or the primary cannot go on alone")
 ]
 ArbiterOption = Annotated[
     str,
@@ -167,7 +167,7 @@ def stop(session: Session, name: NameArgument, force: ForceStopOption = False) -
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
-    secondary refuses while the primary could not go on without it; --force overrules that.
+    secondary refuses to stop if the primary would be unable to go on without it; --force overrules that.
     """
     _order(session, name, "stop", {"force": force})
 
@@ -179,7 +179,11 @@ def status(
         str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
     ] = None,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit 3 if a mirror is not in sync, has trouble, or could not fail over")
+        bool,
+        typer.Option(
+            "--check",
+            help="Exit 3 if a mirror is not in sync, has a bad disk or differing files, or is not ready for a failover",
+        ),
     ] = False,
 ) -> None:
     """Show who is primary, and whether both copies are equal."""

@@ -271,8 +271,8 @@ class ActivityLog:
                 self.mark_everything()
                 journal.begin(self.bitmap())
         except OSError:
-            # The journal may lack these lines, and the caller may take no more events. So no later write may trust
-            # this log: `cool` would drop coarse marks whose fine events never came.
+            # The journal may lack these lines, and the caller might stop reading events. A later `cool` would then
+            # drop coarse marks whose fine events never came. So mark everything.
             self.mark_everything()
             raise
 

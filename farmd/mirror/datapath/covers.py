@@ -118,7 +118,7 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
         if not (folder / BYPASSED).exists():
             replace_file(folder / BYPASSED, os.fsencode(path))
     cause = f"these can write to the backing directory without the mirror: {', '.join(programs)}"
-    return Refused(str(path), cause, "Stop the programs, and unmount or detach the rest, until this node is primary")
+    return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 
 
 def close_copies(folder: Path) -> None:

@@ -33,7 +33,7 @@ _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3
 """How often a verify tries to compare differing names again: under load the first try may take too long."""
 _ARRIVED_NS = 60 * 1_000_000_000
-"""A change that is this old counts as applied by the peer, in every mode of acknowledging."""
+"""A change that is this old counts as applied by the peer, in every `ack` mode."""
 
 
 @dataclass(slots=True)
@@ -159,9 +159,10 @@ class Comparisons:
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
-        """These findings could not be compared again. Those that no program has changed lately are differences.
+        """Note the findings of a verify that could not compare them again.
 
-        The others count as not compared. They may only be in use, so they must not prevent a failover.
+        A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
+        they were just being written, so they must not prevent a failover.
         """
         root, since_ns = self._resync.root, began_ns - _ARRIVED_NS
         differences = await asyncio.to_thread(

@@ -154,8 +154,8 @@ class FailoverCheck:
             found.append(f"a failover would not work: {fault}")
         if ack and ack != config.ack:
             found.append(
-                f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's counts. Write the "
-                "same `ack` into both mirror.toml, then stop and start the node whose file you changed"
+                f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's setting "
+                "applies. Write the same `ack` into both mirror.toml, then stop and start the node that you changed"
             )
         return ". Also, ".join(found)
 
@@ -170,11 +170,11 @@ class FailoverCheck:
         """Raise Refused if the primary could not go on without this node."""
         await self._ask()
         if self.peer_fault:
-            cause = f"the primary could not go on alone, and would step down: {self.peer_fault}"
+            cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
             raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")
 
     def refuse_promotion(self) -> None:
-        """Raise Refused if the peer was primary last, with a weaker `ack`, or if only this node has `operator`."""
+        """Raise Refused if the peer was primary last, and either its `ack` is weaker or only this node has `operator`."""
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:
             return

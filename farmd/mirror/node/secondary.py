@@ -52,7 +52,7 @@ _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
 _MEMO_SCOPE = secrets.randbits(63)
-"""Each child has a new bind mount. The memo stays valid, because this agent keeps the file system mounted."""
+"""Lets all children of this agent use one memo, although each has a new bind mount. See `cext/checksum/api.h`."""
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 

@@ -34,7 +34,10 @@ class MirrorStatus:
     """See `source.is_resync_halted`."""
     peer_history: History
     newer: str | None
-    """Which copy has data that the other lacks: `this`, `peer` or `neither`. None: not known, or no copy has all."""
+    """Which copy has data that the other lacks: `this`, `peer` or `neither`.
+
+    None: not known, or each copy may have writes that the other lacks.
+    """
     why: str
     """One sentence: the copies are in sync, or why they are not."""
 
