@@ -70,7 +70,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 def cover(config: MirrorConfig, folder: Path) -> None:
     """Cover every directory that is not covered yet. Only with the agent's lock held.
 
-    Raises Refused if programs have files open in a backing directory: what they write there would be lost.
+    Raises Refused if something can write to a backing directory (`holders`): what it writes there would be lost.
     """
     text = _notice(config, folder)
     uncovered = []

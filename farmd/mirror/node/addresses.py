@@ -81,8 +81,8 @@ class AddressWatch:
         agent = self._agent
         if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
             return
-        # The core claims a register that was lost. So it may hear of this reading only if the peer asks the same
-        # arbiter, or if this node is alone.
+        # If the register lacks this node's generation, the core takes it for lost and claims it again. That is safe
+        # only if the peer asks the same arbiter, or this node is alone. So only then is the reading posted.
         is_shared = is_alone or agent.failover.peer_arbiter == agent.config.arbiter
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:

@@ -53,7 +53,10 @@ class FailoverCheck:
     # ---- reading and telling ----
 
     async def read(self) -> Register | None:
-        """Read the register, and tell the peer how that went. None: no answer, or no shared register."""
+        """Read the register, and tell the peer how that went.
+
+        None: the reading failed or took too long, or the arbiter is `operator`.
+        """
         arbiter = self._agent.arbiter
         self._readings = {each: task for each, task in self._readings.items() if not task.done()}
         if arbiter not in self._readings:  # One at a time: each reading that hangs holds a thread.
@@ -68,7 +71,8 @@ class FailoverCheck:
         if isinstance(arbiter, OperatorArbiter):  # Its register is this node's own, and shows nothing.
             self._note(arbiter, "")
             return None
-        # Take the record first: a new generation reaches the register before the record, so the register cannot lag.
+        # Take the record before reading the register. A new generation is written to the register first, so the right
+        # register is then never older than `record`.
         record = self._agent.core.record
         try:
             register = await arbiter.read()
@@ -174,7 +178,10 @@ class FailoverCheck:
             raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")
 
     def refuse_promotion(self) -> None:
-        """Raise Refused if the peer was primary last, and either its `ack` is weaker or only this node has `operator`."""
+        """Raise Refused if this copy may lack writes of the peer, which was primary last.
+
+        That is so if the peer had a weaker `ack`, or if it asked a real arbiter while this node's is `operator`.
+        """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:
             return
