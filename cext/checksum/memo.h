@@ -22,8 +22,8 @@
 //   makes pages clean and write-protected: the next store moves ctime. Only file systems that do this are trusted
 //   (TRUSTED in memo.c), not tmpfs, network or FUSE file systems.
 // - After a power loss data may be newer than the ctime beside it. So a memo is valid only within one boot, and only
-// while the file system stays mounted: through one mount, or through any mount in runs with the same `memo_scope`
-// (api.h).
+//   while the file system stays mounted: through one mount, or through any mount in runs with the same `memo_scope`
+//   (api.h).
 // - An interrupted run can be continued under its id. Each attempt has a number. Both sides must know a name from the
 //   same attempt. Otherwise: 1. The first attempt finds a file equal. 2. The source's file changes. 3. The second
 //   attempt notes the new file at the source. 4. The target's old copy, noted by the first attempt, passes for

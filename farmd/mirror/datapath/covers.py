@@ -51,7 +51,7 @@ APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 BYPASSED = "bypassed"
-"""This file in the mirror's folder names a directory in which programs were seen to work without the mirror.
+"""This file in the mirror's folder names a directory to which something was found able to write without the mirror.
 
 It stays until this copy is promoted, or a resync has overwritten it.
 """
@@ -103,7 +103,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if programs work in a backing directory below its cover. They began there before it was covered.
+    """Raise Refused if something can write to a backing directory in spite of its cover (`holders`).
 
     Call it between `open_copies` and `close_copies`.
     """

@@ -26,10 +26,11 @@ _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d
 def users(directory: Path, ignored: str, covered: Path | None = None) -> list[str]:
     """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
 
-    `ignored`: paths that contain this piece, such as `covers.BACKING`, are the mirror's own and do not count.
+    `ignored`: a part of a path, such as `covers.BACKING`. Paths that contain it are the mirror's own, and do not count.
 
     `covered`: another path to the backing directory, if `directory` is covered. The caller is then the agent, so this
-    process and its children are left out. Other mounts of the directory are reported, because no cover lies over them.
+    process and its children are left out.
+    Only with `covered` are other writable mounts of the directory reported, too: no cover lies over them.
     """
     real = covered or directory
     device, own, table = _device_of(real), _own_processes() if covered else set(), MountTable()

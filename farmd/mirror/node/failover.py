@@ -116,7 +116,7 @@ class FailoverCheck:
         self.tell(asks=question)
         with suppress(TimeoutError):
             async with asyncio.timeout(_READ_S + self._agent.config.peer_timeout_s):
-                while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - or until the peer is lost
+                while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - the peer may be lost, too
                     await asyncio.sleep(_LOOK_S)
         return self._answered >= question
 

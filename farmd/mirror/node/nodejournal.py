@@ -138,7 +138,7 @@ class NodeJournal:
 
     @property
     def bypassed(self) -> str:
-        """The directory in which programs were seen to work without the mirror; "" if there is none."""
+        """The directory to which something was found able to write without the mirror; "" if there is none."""
         with suppress(FileNotFoundError):
             return os.fsdecode(self.path.with_name(BYPASSED).read_bytes())
         return ""

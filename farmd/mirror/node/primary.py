@@ -202,7 +202,7 @@ class PrimarySide:
                 self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, or if programs work below a cover.
+        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, or if a cover can be bypassed.
 
         This node accepts no connection from the peer until these programs are gone. Otherwise: 1. a resync compares
         everything and ends; 2. the programs go on writing to the backing directory, while both copies count as equal.

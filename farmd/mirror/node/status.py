@@ -132,7 +132,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
         step = "Promote this node: its copy is the newer one" if agent.core.status().newer == "this" else step
-        return f"programs have worked in {path} without the mirror", step
+        return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"
         return f"the last verify found that the copy of {peer} differs from this one", step
