@@ -71,7 +71,8 @@ int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool data
 	inode->type = st.st_mode & S_IFMT;
 	inode->fd = -1;
 	// An open descriptor keeps an unlinked file alive: a program on the primary may still have it open.
-	// A file made with O_TMPFILE would vanish before it gets its name, so such files may exceed the limit by half.
+	// A file made with O_TMPFILE vanishes if it is closed before it has a name.
+	// So such files may exceed the limit by half.
 	if (receiver->open_files < receiver->open_limit + (st.st_nlink ? 0 : receiver->open_limit / 2)) {
 		inode->fd = fd;
 		inode->writable = data;

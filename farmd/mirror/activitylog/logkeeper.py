@@ -94,7 +94,8 @@ class LogKeeper:
         os.write(self._stop_write, b"x")
         for thread in self._threads:
             thread.join()
-        with suppress(OSError), self.changing() as log:  # If this write fails, the coarse marks stay.
+        # `changing` writes the journal at its end. If that fails, the coarse marks stay in the journal.
+        with suppress(OSError), self.changing() as log:
             log.cool()
         self._file.close()
         os.close(self._stop_read)

@@ -148,7 +148,7 @@ class AgentCalls:
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
 
-        farmd sends `stop` with `lossless` when it removes a module. That order is never refused here.
+        farmd sends `stop` with `lossless` when it removes a module. This check lets that order pass.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("lossless")
         if verb == "swap" and agent.core.status().peer_sync is PeerSync.SYNCED and not agent.hanging_disk:

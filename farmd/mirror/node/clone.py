@@ -86,7 +86,10 @@ class DirectoryClone:
             return scoped(open_below(root, os.fsencode(path or "."), os.O_RDONLY | os.O_DIRECTORY))
 
     def _read(self, path: str, about: os.stat_result) -> bytes | OpenFd[int] | None:
-        """Where a symlink leads, or a regular file opened. None: the name is gone, or is neither of these now."""
+        """Where a symlink leads, or a regular file opened.
+
+        None: the name is gone, has changed its type, or is neither of these, such as a pipe.
+        """
         above, name = os.path.split(os.fsencode(path))
         with UnlessGone(errno.EINVAL, errno.EXDEV), self._folder(os.fsdecode(above)) as folder:
             if stat.S_ISLNK(about.st_mode):

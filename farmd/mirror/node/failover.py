@@ -143,7 +143,7 @@ class FailoverCheck:
         return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
 
     def trouble(self) -> str:
-        """Why a failover between the connected nodes would fail, or break a promise; "" if nothing is known."""
+        """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
         config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
         if not arbiter:
             return ""
@@ -155,7 +155,7 @@ class FailoverCheck:
                 "refused, or give two primaries. Write the same `arbiter` into both mirror.toml"
             )
         elif fault:
-            found.append(f"a failover would not work: {fault}")
+            found.append(f"not ready for the loss of a node: {fault}")
         if ack and ack != config.ack:
             found.append(
                 f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's setting "

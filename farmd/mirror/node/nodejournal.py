@@ -144,7 +144,7 @@ class NodeJournal:
         return ""
 
     def forget_bypass(self) -> None:
-        """Remove the file BYPASSED: what those programs wrote is the mirror's data now, or it is overwritten."""
+        """Remove the file BYPASSED: what was written without the mirror is its data now, or is overwritten."""
         with suppress(FileNotFoundError):
             self.path.with_name(BYPASSED).unlink()
             sync_folder(self.path.parent)

@@ -41,7 +41,7 @@ ANSWER_S = 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
 _MOST_PASSES = 5
-"""At most this many passes run before changes are frozen."""
+"""At most this many passes run before the last one, during which changes are frozen."""
 PROBE_BYTES = 8 << 20
 """A diff sends this many bytes to measure the link's speed."""
 READ_FACTOR = 8
