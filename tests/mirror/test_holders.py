@@ -116,6 +116,13 @@ def test_a_start_is_not_refused_for(data: Path, what: str) -> None:
         assert _refusal(data) == ""
 
 
+def test_a_start_is_not_refused_for_its_own_copy_in_the_namespace_of_a_sandboxed_service(data: Path) -> None:
+    """Under systemd all mounts are shared, and a service such as logind gets each new one as it was attached."""
+    run("mount", "--make-shared", data.parent)
+    with _program("c.unshare(0x20000); sh('mount --make-rslave /')", data, data.with_name("other")):
+        assert _refusal(data) == ""
+
+
 def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
     other = data.with_name("other")
     with _loop(data / "file") as name:

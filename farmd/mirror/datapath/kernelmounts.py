@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import errno
 import os
+import struct
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from itertools import takewhile
@@ -27,7 +28,7 @@ from farmd.mirror.datapath.mounttable import Mount, MountTable
 FILE_SYSTEM = "fuse.farmd-mirror"
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
-_NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR = 0x20000, -100, 1, 4
+_NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR, _EMPTY_PATH = 0x20000, -100, 1, 4, 0x1000
 
 
 class BindMounts:
@@ -120,9 +121,15 @@ def bind(source: Path, directory: Path) -> None:
 
 
 def bind_read_only(source: Path, directory: Path) -> None:
-    """As `bind`, but read-only. Raises OSError."""
-    bind(source, directory)
-    remount(directory, read_only=True)
+    """As `bind`, but read-only. Raises OSError.
+
+    The mount is read-only before it is attached: other mount namespaces get it then, and never get a later remount.
+    """
+    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
+        attributes = struct.pack("=4Q", _READ_ONLY, 0, 0, 0)
+        libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
+        libc.call("move_mount", fd, b"", _AT_FDCWD, os.fsencode(directory), _OF_THE_DESCRIPTOR)
+    _mount(None, directory, None, _PRIVATE)
 
 
 def remount(directory: Path, *, read_only: bool) -> None:
