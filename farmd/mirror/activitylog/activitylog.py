@@ -271,8 +271,8 @@ class ActivityLog:
                 self.mark_everything()
                 journal.begin(self.bitmap())
         except OSError:
-            # The journal may lack these lines, and the caller might stop reading events. A later `cool` would then
-            # drop coarse marks whose fine events never came. So mark everything.
+            # The journal may lack these lines. After this error the caller stops reading events, so fine events get
+            # lost. A later `cool` would then drop coarse marks although their extents differ. So mark everything.
             self.mark_everything()
             raise
 

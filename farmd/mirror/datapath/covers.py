@@ -51,7 +51,7 @@ APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 BYPASSED = "bypassed"
-"""This file in the mirror's folder names a directory to which something was found able to write without the mirror.
+"""This file in the mirror's folder names a directory that something has used without the mirror.
 
 It stays until this copy is promoted, or a resync has overwritten it.
 """
@@ -70,7 +70,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 def cover(config: MirrorConfig, folder: Path) -> None:
     """Cover every directory that is not covered yet. Only with the agent's lock held.
 
-    Raises Refused if something can write to a backing directory (`holders`): what it writes there would be lost.
+    Raises Refused if something uses a backing directory (see `holders.users`): what it writes there would be lost.
     """
     text = _notice(config, folder)
     uncovered = []
@@ -103,7 +103,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if something can write to a backing directory in spite of its cover (`holders`).
+    """Raise Refused if something uses a backing directory in spite of its cover (see `holders.users`).
 
     Call it between `open_copies` and `close_copies`.
     """
@@ -117,7 +117,7 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
     with suppress(OSError):  # as on a full disk; the refusal matters more
         if not (folder / BYPASSED).exists():
             replace_file(folder / BYPASSED, os.fsencode(path))
-    cause = f"these can write to the backing directory without the mirror: {', '.join(programs)}"
+    cause = f"these use the backing directory without the mirror, and might write there: {', '.join(programs)}"
     return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 
 

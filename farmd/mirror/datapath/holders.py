@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds what holds files of a directory: programs, loop devices, swap files, overlays and other mounts.
 
-A cover blocks only what is opened by the directory's path after the cover was mounted. What this module finds can write
-in spite of a cover.
+A cover blocks only what is opened by the directory's path after the cover was mounted. What this module finds may be
+able to write in spite of a cover.
 """
 
 from __future__ import annotations

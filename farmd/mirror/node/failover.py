@@ -2,8 +2,10 @@
 """Finds out whether a failover would work, before one is needed.
 
 Each node tells its peer its `ack` mode, its arbiter, and what its last reading of the register has shown. A generation
-has a random tag. So if each node reads its own generation from its arbiter, both use the same register, even if their
-`arbiter` settings differ.
+has a random tag. So if both nodes have the same generation, and each finds it at its arbiter, they use the same
+register, even if their `arbiter` settings differ.
+
+If the message has a number in `asks`, the peer reads the register at once. It repeats the number in `answers`.
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
 """

@@ -138,13 +138,13 @@ class NodeJournal:
 
     @property
     def bypassed(self) -> str:
-        """The directory to which something was found able to write without the mirror; "" if there is none."""
+        """The directory that something has used without the mirror; "" if there is none."""
         with suppress(FileNotFoundError):
             return os.fsdecode(self.path.with_name(BYPASSED).read_bytes())
         return ""
 
     def forget_bypass(self) -> None:
-        """Remove the file BYPASSED: what was written without the mirror is its data now, or is overwritten."""
+        """Remove the file BYPASSED: what was written there counts as the mirror's data now, or is overwritten."""
         with suppress(FileNotFoundError):
             self.path.with_name(BYPASSED).unlink()
             sync_folder(self.path.parent)

@@ -204,8 +204,8 @@ class PrimarySide:
     async def keep_covered(self) -> None:
         """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, or if a cover can be bypassed.
 
-        This node accepts no connection while something can write to the backing directory. Otherwise: 1. a resync
-        compares everything and ends; 2. a program goes on writing there, while both copies count as equal.
+        After a cover was missing, this node accepts no connection until nothing uses the backing directory. Otherwise:
+        1. a resync compares everything and ends; 2. a program goes on writing there, while both copies count as equal.
         """
         await self.refuse_if_moved()
         self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
