@@ -27,7 +27,7 @@ from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_reached, check_roll
+from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_reached, check_roll, install, parse_here
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
@@ -126,7 +126,7 @@ class ConfigurationKeeper:
 
     def newest_config(self) -> FarmConfig:
         """`basis`, parsed for this server. It lacks edits of farm.toml that are not in force."""
-        return folder.check(self.basis().files, self.farm_toml)
+        return parse_here(self.basis().files, self.farm_toml)
 
     # -- orders of people -----------------------------------------------------------------------------------------
 
@@ -160,7 +160,7 @@ class ConfigurationKeeper:
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
             after = await asyncio.to_thread(self._check, files)
-            before = await asyncio.to_thread(folder.check, basis.files, self.farm_toml)
+            before = await asyncio.to_thread(parse_here, basis.files, self.farm_toml)
             check_change(before, after)
             await try_store(before, after, files)
             # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
@@ -383,7 +383,7 @@ class ConfigurationKeeper:
         Faults that the newest revision has, too, are ignored: they would block every change. `is_agreed`: the other
         servers use `files` already, so only faults that keep farmd from starting count.
         """
-        config = folder.check(files, self.farm_toml)
+        config = parse_here(files, self.farm_toml)
         if found := self._examine(config, is_agreed):
             known: Collection[FarmError] = ()
             with suppress(FarmError):
@@ -401,7 +401,7 @@ class ConfigurationKeeper:
 
     def _install(self) -> bool:
         """Install the files of the newest revision. Returns False if they were installed already."""
-        return folder.finish(self.farm_toml, self.archive, partial(self._tell, "configuration.edited"))
+        return install(self.farm_toml, self.archive, partial(self._tell, "configuration.edited"))
 
     def _take(self, new: Revision, begins: str = "") -> None:
         """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""

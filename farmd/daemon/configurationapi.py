@@ -23,7 +23,7 @@ from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
-from farmd.daemon.inforce import check_key, check_node_table, check_roles
+from farmd.daemon.inforce import check_key, check_node_table, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
@@ -239,7 +239,7 @@ class ConfigurationApi(Part):
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles) -> str:
         """What people are told before and after a change; ConfigError if this server cannot use `new`."""
-        after, before = (folder.check(files, self._keeper.farm_toml) for files in (new, old))
+        after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
         text = difference(old, new) + delivery_warning(before, after)
         if again := needing_new_engine(before, after):
@@ -259,7 +259,7 @@ class ConfigurationApi(Part):
     def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str]:
         """As `_wanted`, but refused if the farm would stop serving, or another host has the address of a new VIP."""
         files, why = self._wanted(body, newest)
-        after, before = (folder.check(one, self._keeper.farm_toml) for one in (files, newest.files))
+        after, before = (parse_here(one, self._keeper.farm_toml) for one in (files, newest.files))
         refuse_dark_weights(self._config, after, view)
         check_roles(before, after)
         check_key(self._config, files, (newest.files, self._keeper.archive.used()))  # A reload may have brought a key.
@@ -302,7 +302,7 @@ class ConfigurationApi(Part):
                 return files, f"revision {newest.number} is confirmed"
             case ["remove"]:
                 member = body.value("remove", str)
-                for module in folder.check(files, self._keeper.farm_toml).modules:
+                for module in parse_here(files, self._keeper.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
                         step = f"Remove that module first. Or, if {member} is lost, run `farmctl replace {member}`"
                         raise Refused(f"node {member}", f"module {module.name} has a copy of its data there", step)

@@ -15,13 +15,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint, needing_new_engine
 from farmd.cluster.protocol.binary import read_roll
+from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
@@ -35,7 +36,7 @@ from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import check_majority, has_majority
-from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
+from farmd.revisions.files import FARM_KEY, ClusterFiles, shared, with_own
 from farmd.revisions.revision import RevisionRank
 
 KEY_BACK = "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`"
@@ -142,6 +143,32 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
     raise_if_new(address_faults(edited), address_faults(now))
+
+
+def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
+    """The configuration that this server would have after `install` of `files`. Raises as `folder.check`."""
+    return folder.check(files, farm_toml, _table_to_keep(files, farm_toml, folder.archive_of(farm_toml)))
+
+
+def install(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None) -> bool:
+    """`folder.finish`, which puts an edit of the `[node]` table aside if `check_node_table` refuses that edit."""
+    newest = archive.newest()
+    own = None if newest is None else _table_to_keep(newest.revision.files, farm_toml, archive)
+    return folder.finish(farm_toml, archive, tell, own)
+
+
+def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:
+    """The farm.toml with which farmd came up, if `[node]` was edited since and does not fit this server in `files`."""
+    used = archive.used() or archive.left()
+    with suppress(FarmError, OSError):  # Another release wrote `used`, or the fault is not in the table.
+        text = farm_toml.read_text(errors="replace")
+        if used is not None and with_own("", text) != with_own("", used.farm_toml):
+            now = farmfile.parse(used.farm_toml, farm_toml)
+            try:
+                check_node_table(farmfile.parse(with_own(files.farm_toml, text), farm_toml), now)
+            except ConfigError:
+                return used.farm_toml
+    return None
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:

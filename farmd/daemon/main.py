@@ -33,7 +33,7 @@ from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, load_files, reloaded, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_members, install, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import address_faults, lacking_flood
 from farmd.daemon.openid import OpenIdDesk
@@ -183,7 +183,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
     path: Path = arguments.config
     archive = folder.archive_of(path)
     try:
-        folder.finish(path, archive)
+        install(path, archive)
     except FarmError as error:
         log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
     newest, files, checked = None, None, archive.take_checked() if arguments.as_ordered else None

@@ -58,10 +58,10 @@ def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, St
         yield str(path.relative_to(folder)), StoredFile(path.read_bytes(), os.access(path, os.X_OK))
 
 
-def check(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
-    """Could this server go by `files`? Raises ConfigError with the place of every mistake; nothing is changed."""
+def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmConfig:
+    """Could this server go by `files`? Raises ConfigError with the place of every mistake. `own`: see `put`."""
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
-    with _staged(files, farm_toml) as staged:
+    with _staged(files, farm_toml, own) as staged:
         return farmfile.load(staged)
 
 
@@ -101,10 +101,12 @@ def archive_of(farm_toml: Path) -> RevisionArchive:
     return RevisionArchive(DEFAULT_STATE_DIR)
 
 
-def finish(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None) -> bool:
+def finish(
+    farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None, own: str | None = None
+) -> bool:
     """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
 
-    An unapplied edit of farm.toml is saved first, and `tell` is told where. Raises as `put`.
+    An unapplied edit of farm.toml is saved first, and `tell` is told where. `own` and errors: see `put`.
     """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
@@ -112,12 +114,12 @@ def finish(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None
     here = None
     with suppress(FarmError):  # Files that do not parse count as an edit, too.
         here = read(farmfile.load(farm_toml))
-    if here not in [one.revision.files for one in archive.all()] and farm_toml.exists():
+    if (own or here not in [one.revision.files for one in archive.all()]) and farm_toml.exists():
         kept = farm_toml.with_name(EDITED)
         with writing(kept, "See `df`"):
             replace_file(kept, farm_toml.read_bytes())
         tell(f"farm.toml was edited here and not applied: the edit is now {kept}")
-    put(newest.revision.files, farm_toml)
+    put(newest.revision.files, farm_toml, own)
     with writing(farm_toml, "See `df`"):
         archive.set_installed(newest.revision)
     return True

@@ -501,6 +501,29 @@ def test_a_mistake_in_one_servers_own_table_keeps_nobody_from_changing_anything(
     assert "sideways" in keeper.farm_toml.with_name(folder.EDITED).read_text()
 
 
+@pytest.mark.parametrize("maker", ["node0", "node1"])
+@pytest.mark.parametrize("edit", ['name = "node2"', 'name = "nod1"', 'name = "node1"\ninterfaces = ["eth99"]'])
+def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(cluster: Cluster, maker: str, edit: str) -> None:
+    """Or the server would start again as another member."""
+    keeper = cluster.keepers["node1"]
+    keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
+    folder.note_used(keeper.here()[0])
+    keeper.farm_toml.write_text(wrong := good.replace('[node]\nname = "node1"', f"[node]\n{edit}"))
+    files = cluster.with_vip("node0", "192.0.2.102")
+    _, later = asyncio.run(cluster.change(maker, files, "ops", "a test"))
+    assert (later, keeper.farm_toml.read_text()) == ([], with_own(files.farm_toml, good))
+    assert keeper.farm_toml.with_name(folder.EDITED).read_text() == wrong
+
+
+def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> None:
+    keeper = cluster.keepers["node1"]
+    folder.note_used(replace(keeper.here()[0], state_dir=keeper.farm_toml.with_name("state")))
+    keeper.farm_toml.write_text(f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    assert keeper.farm_toml.read_text().endswith('state_dir = "state"\n')
+    assert not keeper.farm_toml.with_name(folder.EDITED).exists()
+
+
 def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
     farm_toml, edited = keeper.farm_toml, keeper.farm_toml.with_name(folder.EDITED)
