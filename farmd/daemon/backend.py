@@ -22,8 +22,8 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.departure import Departure
 from farmd.daemon.explain import explain
 from farmd.daemon.health import shared_groups
-from farmd.daemon.inforce import LocalConfigs
-from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_groups, refuse_dark_leave
+from farmd.daemon.inforce import LocalConfigs, after_undo
+from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_zero
 from farmd.daemon.requesting import carry_out
 from farmd.daemon.serverbackend import ServerBackend
 from farmd.daemon.status import LocalFacts, farm_status
@@ -97,10 +97,10 @@ class DaemonBackend(ServerBackend):
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Give `member` no new clients. Refused without `force` if no other node would serve them."""
-        target = self._serving(member)
+        target, undone = self._serving(member), await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
-        refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable)
+        refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable, undone=undone)
         try:
             if not force:
                 refuse(report)
@@ -189,9 +189,8 @@ class DaemonBackend(ServerBackend):
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
         target, groups = self._serving(member), self._weighed(group)
-        action = f"give {member} the weight 0"
-        others = [one.name for one in self._config.groups if one.index not in groups]
-        refuse = partial(refuse_dark_groups, self._config, target=target.id, action=action, movable=others, force="")
+        undone = await asyncio.to_thread(after_undo, self._config)
+        refuse = partial(refuse_dark_zero, self._config, target=target, groups=groups, undone=undone)
         report = await self._engine.report()
         if weight == 0:
             refuse(report)
@@ -201,7 +200,7 @@ class DaemonBackend(ServerBackend):
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
         order, said = {"kind": "weight", "member": target.id}, f"{member} has the weight {weight}{where}"
-        each = groups if others else [None]  # One order for all groups, if it may be.
+        each = groups if len(groups) < len(self._config.groups) else [None]  # One order for all groups, if it may be.
         done = await asyncio.gather(*(self._order(said, **order, weight=weight, group=index) for index in each))
         if weight == 0 and (view := report.view) is not None:
             undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]

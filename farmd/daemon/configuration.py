@@ -265,8 +265,7 @@ class ConfigurationKeeper:
         if left_s is None or left_s > 0:
             return
         newest = self.newest()
-        before = next((one.revision for one in self.archive.all() if one.revision.rank.digest == newest.follows), None)
-        if before is not None:  # Otherwise this server missed that revision, and another server goes back to it.
+        if before := self.archive.before(newest):  # If this server missed that one, another server goes back to it.
             with suppress(FarmError):
                 await self.take(newest.taken_back(before))
 

@@ -119,6 +119,16 @@ def reloaded(
     return {}
 
 
+def after_undo(config: FarmConfig) -> FarmConfig | None:
+    """What comes back if nobody confirms the newest revision; None if none waits, or this server cannot tell."""
+    archive = RevisionArchive(config.state_dir)
+    newest = archive.newest()
+    if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
+        with suppress(FarmError):
+            return parse_here(before.files, config.path)
+    return None
+
+
 def with_interfaces(config: FarmConfig) -> FarmConfig:
     """`config` with the interfaces filled in, if farm.toml names none."""
     return replace(config, interfaces=interfaces.for_clients(config))

@@ -45,13 +45,32 @@ def refuse_dark_groups(
             )
 
 
-def refuse_dark_drain(config: FarmConfig, report: EngineReport, target: Member, movable: Collection[str]) -> None:
+def refuse_dark_drain(
+    config: FarmConfig, report: EngineReport, target: Member, movable: Collection[str], undone: FarmConfig | None = None
+) -> None:
     """`refuse_dark_groups` for a drain. It judges by the view as it would be with `target` drained.
 
     That matters because a drained node may still serve as the last one able to, but not if all nodes are drained.
+    `undone`: see `refuse_dark_undo`.
     """
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
+    if view is not None:
+        refuse_dark_undo(config, undone, view, f"drain {target.name}")
+
+
+def refuse_dark_zero(
+    config: FarmConfig, report: EngineReport, target: Member, groups: Collection[int], undone: FarmConfig | None
+) -> None:
+    """`refuse_dark_groups` and `refuse_dark_undo` for the weight 0 in `groups`."""
+    action = f"give {target.name} the weight 0"
+    others = [group.name for group in config.groups if group.index not in groups]
+    refuse_dark_groups(config, report, target.id, action, others, force="")
+    if (view := report.view) is not None:
+        tables = [bytearray(table) for table in view.weights]
+        for group in groups:
+            tables[group][target.id] = 0
+        refuse_dark_undo(config, undone, replace(view, weights=tuple(map(bytes, tables))), action)
 
 
 def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collection[str] = ()) -> None:
@@ -103,6 +122,16 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
         if serves == [True, False]:
             cause = f"no node would serve group {group.name}, as the others are drained, away or have the weight 0"
             raise Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+
+
+def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, view: View, action: str) -> None:
+    """Refuse an `action` that leads to `view`, if no node would serve once farmd has gone back to `undone`."""
+    try:
+        if undone is not None:
+            refuse_dark_weights(now, undone, view)
+    except Refused as error:
+        cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {error.cause}"
+        raise Refused(action, cause, "First run `farmctl confirm`, or `farmctl rollback`") from None
 
 
 def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:

@@ -56,6 +56,10 @@ class RevisionArchive:
                 return one.revision
         raise NotFound(f"revision {number}", "this server does not have that revision", "See `farmctl history`")
 
+    def before(self, revision: Revision) -> Revision | None:
+        """The revision that `revision` was made from; None if this server does not have it."""
+        return next((one.revision for one in self.all() if one.revision.rank.digest == revision.follows), None)
+
     def summary(self, revision: Revision) -> dict[str, Any]:
         """`Revision.summary`. An undo shows when this server took it: its own `made_at` serves only its rank."""
         known = self._read(self._path(revision).name) if revision.is_undo else []

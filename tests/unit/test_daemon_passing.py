@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
@@ -16,6 +17,7 @@ from farmd.daemon.backend import DaemonBackend
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
 from tests.unit import farms
+from tests.unit.test_configuration import Cluster
 from tests.unit.test_daemon_refusals import FARM, ONE, THREE, TWO, seen
 
 _SILENT = PeerError("node2", "it is silent", "Switch it on")
@@ -80,3 +82,28 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
         asyncio.run(backend.set_weight("node3", 50, "db"))
 
     assert [call.kwargs["group"] for call in ordered.await_args_list] == [0, 2]
+
+
+@pytest.mark.parametrize(
+    ("order", "without_second"), [("drain", seen({}, frozenset({TWO}))), ("weight", seen({TWO: MemberState.FAILED}))]
+)
+def test_an_order_must_leave_a_node_that_serves_after_the_undo(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: str, without_second: EngineReport
+) -> None:
+    monkeypatch.setattr("farmd.daemon.backend.carry_out", AsyncMock())
+    cluster = Cluster(tmp_path)
+    files = cluster.files("node0")
+    standby = replace(files, farm_toml=files.farm_toml.replace("number = 2\n", "number = 2\nweight = 0\n"))
+    asyncio.run(cluster.change("node0", standby, "ops", "node2 stands by"))
+    asyncio.run(cluster.change("node0", files, "ops", "node2 serves", confirm_s=60))
+    config = replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0" / "state")
+
+    def give(report: EngineReport) -> None:
+        backend, _ = backend_of(report, AsyncMock(), config)
+        asyncio.run(backend.drain("node0", False, None) if order == "drain" else backend.set_weight("node0", 0, None))
+
+    give(seen({}))
+    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve"):
+        give(without_second)
+    asyncio.run(cluster.change("node0", files, "ops", "confirmed", is_verdict=True))
+    give(without_second)
