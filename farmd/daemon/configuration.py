@@ -38,7 +38,7 @@ from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import LOCK_NS, ChangeLock, check_confirmed, check_taken, has_majority, overtaken
-from farmd.revisions.files import ClusterFiles
+from farmd.revisions.files import ClusterFiles, shared
 from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
 
 LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
@@ -232,9 +232,9 @@ class ConfigurationKeeper:
 
     # -- by itself ------------------------------------------------------------------------------------------------
 
-    async def watch(self, others: Sequence[Member]) -> None:
-        """Keep up with the other servers. Until cancelled."""
-        await self.catch_up(others)
+    async def watch(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
+        """Keep up with the other servers. Until cancelled. `is_in_force`: see `_begin`."""
+        await self.catch_up(others, is_in_force=is_in_force)
         while True:
             left_s = await asyncio.to_thread(self.confirm_left_s)
             await asyncio.sleep(_ASK_S if left_s is None else min(_ASK_S, max(left_s, _SOON_S)))
@@ -246,16 +246,15 @@ class ConfigurationKeeper:
 
     async def _finish(self) -> None:
         async with self._one_at_a_time:
-            if await asyncio.to_thread(self.archive.newest) is None:
-                await asyncio.to_thread(self._begin)
+            await asyncio.to_thread(self._begin)
             if not await asyncio.to_thread(self._install):
                 return
         self._reload()
 
-    async def catch_up(self, others: Sequence[Member]) -> None:
+    async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
         """Fetch what this server missed while it was away. A farmd that cannot start still does this."""
         with suppress(FarmError):  # The disk may be full; `watch` tries again.
-            await asyncio.to_thread(self._begin)
+            await asyncio.to_thread(self._begin, is_in_force=is_in_force)
         await asyncio.gather(*map(self._fetch, others))
         await self.take_back_unconfirmed()
 
@@ -390,10 +389,11 @@ class ConfigurationKeeper:
             raise_if_new(found, known)
         return config
 
-    def _begin(self) -> None:
-        """Archive the present files as revision 0, so that edits can be found before any change was applied."""
-        if self.newest().number == 0:
-            zero = revision_zero(self.here()[1])
+    def _begin(self, *, is_in_force: bool = False) -> None:
+        """Archive the files of this start as revision 0, so that edits show. Only files in force replace that."""
+        if self.archive.newest() is None or (is_in_force and self.newest().number == 0):
+            files = self.archive.used() or self.here()[1]  # Somebody may have edited the files since farmd came up.
+            zero = revision_zero(replace(files, farm_toml=shared(files.farm_toml)))
             with writing("the archive of the configuration", "See `df`, then apply the change again"):
                 self.archive.set_installed(zero)  # First, or the next start might install it over an edit.
                 self.archive.add(zero)
@@ -404,8 +404,7 @@ class ConfigurationKeeper:
 
     def _take(self, new: Revision, begins: str = "") -> None:
         """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""
-        if self.archive.newest() is None:
-            self._begin()
+        self._begin()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
             self.archive.add(new)
             self._install()

@@ -91,7 +91,8 @@ class ConfigurationApi(Part):
     async def run(self) -> None:
         """Keep up with the other servers."""
         self._former = await asyncio.to_thread(self._find_former)
-        await self._keeper.watch([member for member in self._config.members if member != self._config.me])
+        others = [member for member in self._config.members if member != self._config.me]
+        await self._keeper.watch(others, is_in_force=self._is_in_force)
 
     async def show(self) -> PartStatus:
         """Problems: a server is shut out, misnamed or behind; a former member has keys; a change is unconfirmed."""

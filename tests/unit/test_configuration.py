@@ -524,6 +524,21 @@ def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> 
     assert not keeper.farm_toml.with_name(folder.EDITED).exists()
 
 
+@pytest.mark.parametrize("is_in_force", [False, True])
+def test_a_start_takes_edited_files_as_revision_0_only_if_they_are_in_force(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_in_force: bool
+) -> None:
+    """Or `diff` would not show the edit, and no undo would take it back."""
+    keeper, before, edit = cluster.keepers["node0"], cluster.files("node0"), cluster.with_vip("node0", "192.0.2.102")
+    folder.put(edit, keeper.farm_toml)
+    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    folder.put(later := cluster.with_vip("node0", "192.0.2.103"), keeper.farm_toml)  # While farmd starts.
+    monkeypatch.setattr(keeper, "take_back_unconfirmed", AsyncMock(side_effect=EOFError))  # The start's last step.
+    with pytest.raises(EOFError):
+        asyncio.run(ConfigurationApi(keeper, keeper.here()[0], is_in_force=is_in_force).run())
+    assert (keeper.basis().files, cluster.files("node0")) == (edit if is_in_force else before, later)
+
+
 def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
     farm_toml, edited = keeper.farm_toml, keeper.farm_toml.with_name(folder.EDITED)
