@@ -179,6 +179,8 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
     """How things stand `now` with revision `made`. Its time for a confirmation began before it came into force."""
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
+    if not newest["confirm_s"]:
+        return "nothing has changed, so there is nothing to confirm"
     left_s = now.get("confirm_left_s", newest["confirm_s"])  # The previous release does not say it.
     return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
 

@@ -190,3 +190,8 @@ def test_apply_says_how_much_time_is_left(
     monkeypatch.setattr(configuration, "patient_client", lambda _: client)
     configuration.change(session, confirm_s=60)
     assert said in capsys.readouterr().out
+
+
+def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
+    now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
+    assert configuration._fate(now, 1, "") == "nothing has changed, so there is nothing to confirm"
