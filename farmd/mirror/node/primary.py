@@ -257,10 +257,7 @@ class PrimarySide:
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both copies to their disks and post CheckpointEnded. If that fails, drop the peer.
-
-        No time limit is needed here: the data path watches the peer's disk, and `hangingdisk` watches this one.
-        """
+        """Sync both copies and post CheckpointEnded, or drop the peer. The data path and `hangingdisk` bound it."""
         if self._child is None:
             return
         try:
