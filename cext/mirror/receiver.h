@@ -18,7 +18,7 @@
 #define FID_BUCKETS  65536
 #define HELPERS	     2
 #define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
-#define OPEN_FILES   65536	 // or half of the process's limit, if less; fid_add() has an exception
+#define OPEN_FILES   65536	 // at most, and at most half of the process's limit; for O_TMPFILE see fid_add()
 
 struct bound_inode { // an inode that the primary may name by its number `fid`
 	struct bound_inode *next;

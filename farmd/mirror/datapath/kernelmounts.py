@@ -123,7 +123,8 @@ def bind(source: Path, directory: Path) -> None:
 def bind_read_only(source: Path, directory: Path) -> None:
     """As `bind`, but read-only. Raises OSError.
 
-    The mount is read-only before it is attached: other mount namespaces get it then, and never get a later remount.
+    The mount is made read-only before it is attached. Other mount namespaces copy it when it is attached, and a later
+    remount would not reach their copies.
     """
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", _READ_ONLY, 0, 0, 0)

@@ -5,7 +5,8 @@ Each node tells its peer its `ack` mode, its arbiter, and what its last reading 
 has a random tag. So if both nodes have the same generation, and each finds it at its arbiter, they use the same
 register, even if their `arbiter` settings differ.
 
-If the message has a number in `asks`, the peer reads the register at once. It repeats the number in `answers`.
+All this travels in the message `register`. If its field `asks` has a number, the peer reads the register at once, and
+replies with that number in `answers`.
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
 """
@@ -111,7 +112,10 @@ class FailoverCheck:
         self.tell(answers=question)
 
     async def _ask(self) -> bool:
-        """Have the peer read the register now. Returns False if the peer should answer, and does not."""
+        """Have the peer read the register now. Returns False if no answer comes.
+
+        A peer of an earlier release, or with the arbiter `operator`, is not asked: then the result is True.
+        """
         if not self._said("ack") or self.peer_arbiter == _OPERATOR:
             return True
         question = self._questions = self._questions + 1
@@ -191,7 +195,7 @@ class FailoverCheck:
         if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
             cause = f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         elif config.arbiter == _OPERATOR != arbiter:
-            cause = f"{self._peer} asks the arbiter {arbiter}, and this node does not. It may have gone on alone"
+            cause = f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"
         else:
             return
         step = f"Promote {self._peer}. Only if it is down and stays down, promote this node"

@@ -32,7 +32,7 @@ class LastVerify:
         peer.handlers[_KIND] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
-        """This primary has compared everything, and this much is left unequal. Tell the peer."""
+        """Keep what this primary's verify or full comparison has found, even an unfinished verify. Tell the peer."""
         message: Message = {KIND: _KIND, "differences": differences, "not_compared": not_compared}
         message["unreadable_on"] = self._config.node if has_disk_errors else 0
         self._take(message)

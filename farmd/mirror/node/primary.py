@@ -202,7 +202,7 @@ class PrimarySide:
                 self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, or if a cover can be bypassed.
+        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, and in the following case.
 
         After a cover was missing, this node accepts no connection until nothing uses the backing directory. Otherwise:
         1. a resync compares everything and ends; 2. a program goes on writing there, while both copies count as equal.

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the peer that this node's file system takes no changes. Else its status would advise promoting this node."""
+"""Tells the peer that this node's file system takes no changes.
+
+Otherwise the peer's status would advise promoting this node.
+"""
 
 from __future__ import annotations
 
