@@ -86,11 +86,16 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """This server's mirrors; none if farmd does not answer."""
+    """The mirrors that should run on this server; none if farmd does not answer.
+
+    A mirror is `wanted` only once it has started. So the mirror of a module that should run counts, too.
+    """
     try:
-        return Client(socket, _API_TIMEOUT_S).status().data.get("mirrors", [])
+        status = Client(socket, _API_TIMEOUT_S).status().data
     except FarmError:
         return []
+    modules = {module["name"] for module in status.get("modules", []) if module["wanted"]}
+    return [mirror for mirror in status.get("mirrors", []) if mirror["wanted"] or mirror["name"] in modules]
 
 
 def running(config: FarmConfig) -> bool:

@@ -50,9 +50,7 @@ def bare() -> Iterator[Finding]:
 
 def mirrors(socket: Path) -> Iterator[Finding]:
     """One finding for each mirror that should run on this server."""
-    for each in ask_farm.mirrors(socket):
-        if each["wanted"]:
-            yield farm.mirror(each)
+    yield from map(farm.mirror, ask_farm.mirrors(socket))
 
 
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Finding]:
