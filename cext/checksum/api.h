@@ -48,7 +48,7 @@ struct checksum_options {
 	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
 	uint32_t from_disk;   // read contents from the disk: the page cache may show data that the disk lost
-	// Every write to the source that began before this time (CLOCK_REALTIME) has ended.
+	// Every write to the source that began before this time of the wall clock has ended.
 	// 0: the run assumes that no write is under way when it begins.
 	int64_t settled_ns;
 	// Limits the run to these paths, each ended by a 0; NULL: the whole tree. Both sides must have the same list,

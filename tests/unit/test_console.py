@@ -668,6 +668,8 @@ def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
             assert ("+ # one" in said, "# two" in said) == (True, True), "what the other changed, and one's own text"
         assert keeper.newest().files.farm_toml.startswith("# one")
 
+        assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
+        _, page = await site.browse("GET", "/configuration")
         (now,) = set(re.findall(r'name="revision" value="(\d+)"', page))
         assert (await site.browse("POST", "/configuration", do="try", revision=now, text=f"# two\n{text}"))[0] == 303
 
@@ -711,6 +713,8 @@ def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pyt
             for what in ("check", "try"):
                 status, page = await site.browse("POST", "/configuration", do=what, text=new)
                 assert ((status == 409), "another host has it" in page) == (refused, refused), page
+            if not refused:  # Until a change is confirmed, every other change is refused.
+                assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
 
     run(story)
     assert {str(vip) for vip in asked} == {"192.0.2.212", "192.0.2.213"}, "only new ones"
