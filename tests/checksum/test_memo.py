@@ -117,8 +117,6 @@ def test_a_file_that_was_away_whenever_it_was_asked_for_is_not_known(pair: tuple
     """Its folder is renamed meanwhile, so the file keeps its stamp on the source."""
     folder, away = pair[0] / "folder", pair[0].parent / "away"
     folder.mkdir()
-    (folder / "table").write_bytes(os.urandom(LARGE))
-    time.sleep(0.1)
 
     def hide(data: bytes) -> None:
         if away.exists():
@@ -126,7 +124,13 @@ def test_a_file_that_was_away_whenever_it_was_asked_for_is_not_known(pair: tuple
         if b"table" in data:
             folder.rename(away)
 
-    assert changing(quick_while(pair, hide)) == {b"folder/table"}
+    def stays_away() -> bool:
+        """False if the end of a list came in a piece of its own: that brings the folder back before the request."""
+        (folder / "table").write_bytes(os.urandom(LARGE))
+        time.sleep(0.1)
+        return changing(quick_while(pair, hide)) == {b"folder/table"}
+
+    assert any(stays_away() for _ in range(100))
     quick(pair)
     assert differences(*pair) == []
 
