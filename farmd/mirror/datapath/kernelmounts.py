@@ -129,8 +129,7 @@ def bind_read_only(source: Path, directory: Path) -> None:
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", _READ_ONLY, 0, 0, 0)
         libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
-        libc.call("move_mount", fd, b"", _AT_FDCWD, os.fsencode(directory), _OF_THE_DESCRIPTOR)
-    _mount(None, directory, None, _PRIVATE)
+        _attach(fd, directory)
 
 
 def remount(directory: Path, *, read_only: bool) -> None:
@@ -148,7 +147,12 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
     with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
         fd = own.submit(_open_below, source, count).result()
     with scoped(fd):
-        libc.call("move_mount", fd, b"", _AT_FDCWD, os.fsencode(directory), _OF_THE_DESCRIPTOR)
+        _attach(fd, directory)
+
+
+def _attach(fd: int, directory: Path) -> None:
+    """Put the detached mount `fd` at `directory`, and make it private."""
+    libc.call("move_mount", fd, b"", _AT_FDCWD, os.fsencode(directory), _OF_THE_DESCRIPTOR)
     _mount(None, directory, None, _PRIVATE)
 
 
