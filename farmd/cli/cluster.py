@@ -130,7 +130,7 @@ def join(
     name, revision = got["name"], Revision.unpack(got["revision"])
     founding.write(founding.FOLDER, revision.files, name, own)
     RevisionArchive(farmfile.load(founding.FOLDER / FARM_TOML).state_dir).add(revision)
-    note(f"this server is {name} at {own}, a member of {got['farm']}")
+    note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _start(session, name)
     silence = _silence(session)
     does = "votes" if witness else f"is in, but {silence}" if silence else "serves"

@@ -95,9 +95,8 @@ def agree(question: str, *, default: bool = False) -> None:
         if sys.stdin.isatty():
             raise
         note("")
-        raise BadRequest(
-            "the question", "farmctl got no answer on its standard input", "Add --yes to say yes"
-        ) from None
+        cause = "it needs your consent, but there is no terminal to ask on"
+        raise BadRequest("this command", cause, "Run it again with --yes to agree") from None
     if not agreed:
         raise typer.Abort
 

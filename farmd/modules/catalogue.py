@@ -197,7 +197,10 @@ def _ports(
         if not _settings(entry, unit):
             cause = "it answers programs on its own server only, so no client would reach it"
             raise BadRequest(unit, cause, f"Set {entry.opened_by}, restart it, then add it")
-        notes.append("it will answer other servers, too: its own rules say whom it lets in")
+        notes.append(
+            f"{unit} listens only for programs on this server now. farmd will make it listen on the network, too. "
+            "Check that its own access rules let your clients in, and nobody else"
+        )
         return own
     if not chosen and entry.ports:
         chosen = entry.ports
