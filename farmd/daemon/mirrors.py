@@ -142,7 +142,7 @@ class Mirrors(Part):
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.status(name))["role"] != "stopped":
-            await self._stop(name, {"lossless": True})
+            await self._stop(name, {"for_removal": True})
         return not (await self._remove(name))["keeps_image"]
 
     # ---- the API ----

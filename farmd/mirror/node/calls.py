@@ -148,9 +148,9 @@ class AgentCalls:
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
 
-        farmd sends `stop` with `lossless` when it removes a module. This check lets that order pass.
+        farmd sends `stop` with `for_removal` when it removes a module. This check lets that order pass.
         """
-        agent, is_overruled = self._agent, body.get("force") or body.get("lossless")
+        agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
         if verb == "swap" and agent.core.status().peer_sync is PeerSync.SYNCED and not agent.hanging_disk:
             await agent.failover.refuse_swap()
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
