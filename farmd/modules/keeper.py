@@ -8,8 +8,6 @@ machine's state.
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import shlex
 import time
 from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
@@ -17,9 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.clock import utc_text
-from farmd.base.errors import FarmError, Refused
+from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
-from farmd.base.patience import PatientWriter
 from farmd.base.waiting import is_set_within
 from farmd.config.module import BootPolicy, ModuleAction, ModuleConfig, ModuleMode
 from farmd.host.cgroups import ControlGroup
@@ -40,7 +37,6 @@ from farmd.modules.machine import (
     Rest,
     RunScripts,
 )
-from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
 
@@ -70,22 +66,20 @@ class ModuleKeeper:
         """What keeps farmd from looking after the module."""
         self._far: Mapping[str, ResourceState] = {}
         """What failover rules ask about other nodes."""
-        self._folder = folder
         self._outside = outside
-        self._memory = memory.load(folder)
-        is_known = self._memory.since and self._memory.boot == memory.boot_id()
-        self.since = self._memory.since if is_known else utc_text()
+        self._file = memory.MemoryFile(folder, lambda text: outside.tell("module.forgetful", text))
+        is_known = self._file.now.since and self._file.is_of_this_boot
+        self.since = self._file.now.since if is_known else utc_text()
         """When its scripts last started or stopped it."""
-        self._disk = PatientWriter()
-        group = f"{config.name}-{self._memory.group}"
+        group = f"{config.name}-{self._file.now.group}"
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
         self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", self._judge)
         self._application = ApplicationRunner(config, self.scripts, outside.tell)
         self._rules = failover_rules(config)
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
-        loops.restore(list(self._memory.loops), time.monotonic())
+        loops.restore(list(self._file.now.loops), time.monotonic())
         self.machine = ModuleMachine(config.mode, loops)
-        self.machine.trouble = self._memory.trouble
+        self.machine.trouble = self._file.now.trouble
         self._work: asyncio.Task[None] | None = None
         self._started = False
         """We have started the application; else it has been running since before farmd started."""
@@ -119,8 +113,8 @@ class ModuleKeeper:
                 self.order(*order)
 
     async def _take_up(self) -> None:
-        before = self._memory
-        same_boot = before.boot == memory.boot_id()
+        before = self._file.now
+        same_boot = self._file.is_of_this_boot
         may_run = same_boot and before.wanted is not None and not before.rests
         if may_run:  # Another version of the module may have other services.
             await self._application.end_services(set(before.services) - set(self.config.services))
@@ -148,9 +142,8 @@ class ModuleKeeper:
 
     async def _configure(self) -> bool:
         """Run `config` and `postconfig` once for each new version of the module; False if one says no."""
-        files = sorted(path for path in self.config.folder.rglob("*") if path.is_file())
-        digest = hashlib.sha256(b"".join(map(_content, files))).hexdigest()[:16]
-        if digest == self._memory.configured:
+        digest = memory.digest_of(self.config.folder)
+        if digest == self._file.now.configured:
             return True
         for script in ("config", "postconfig"):
             if self.scripts.has(script):
@@ -159,10 +152,11 @@ class ModuleKeeper:
                     self.machine.trouble = f"is not configured: {end.trouble}"
                     self._outside.tell("module.failed", self.machine.trouble, end.trouble)
                     return False
-        before = self._memory
+        before = self._file.now
         if before.configured and before.trouble:  # The new version may mend it: begin as if it had just been added.
-            before, self.machine.trouble = replace(before, wanted=None, trouble=""), ""
-        self._save(replace(before, configured=digest))
+            before = replace(before, wanted=None, trouble="")
+            self.machine.trouble = ""
+        self._file.write(replace(before, configured=digest))
         return True
 
     def end(self) -> None:
@@ -172,8 +166,9 @@ class ModuleKeeper:
             self._work.cancel()
         if self._rest is not None:
             self._rest.cancel()
-        self.machine.busy, self.has_begun = None, False
-        self._disk.finish(2.0)  # A reload replaces this process, and its threads with it.
+        self.machine.busy = None
+        self.has_begun = False
+        self._file.close()
 
     # -- orders -----------------------------------------------------------------------------------------------------
 
@@ -207,7 +202,7 @@ class ModuleKeeper:
 
     def pause(self, paused: bool) -> None:
         """While a person works at the application, nothing follows from its checks but where its clients go."""
-        self._save(replace(self._memory, paused=paused))
+        self._file.write(replace(self._file.now, paused=paused))
         if self.has_begun:
             self._judge()
 
@@ -219,7 +214,7 @@ class ModuleKeeper:
 
     def set_at_boot(self, policy: BootPolicy) -> None:
         """On this node, and until somebody says otherwise."""
-        self._save(replace(self._memory, at_boot="" if policy is self.config.boot else policy))
+        self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
 
     def allow(self, allowed: bool, *, at_once: bool) -> None:
         """Modes `mirror` and `light`: the application may run on this node, or must not. `at_once`: it is killed."""
@@ -244,9 +239,7 @@ class ModuleKeeper:
 
     def last_will(self) -> str:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
-        # The next farmd must not take it for one that runs.
-        forgets = f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/state.json\n'
-        return self._application.last_will() + forgets if self.machine.runs else ""
+        return self._application.last_will() + self._file.unsettling if self.machine.runs else ""
 
     async def clear(self, but: Set[str] = frozenset()) -> None:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
@@ -258,12 +251,12 @@ class ModuleKeeper:
     @property
     def is_paused(self) -> bool:
         """Somebody has paused its checks."""
-        return self._memory.paused
+        return self._file.now.paused
 
     @property
     def at_boot(self) -> BootPolicy:
         """What it does when this server starts."""
-        return BootPolicy(self._memory.at_boot or self.config.boot)
+        return BootPolicy(self._file.now.at_boot or self.config.boot)
 
     @property
     def standing(self) -> tuple[ModuleState, Readiness]:
@@ -325,7 +318,8 @@ class ModuleKeeper:
             self._outside.tell("module.failed", failure, failure)
         if lacks and transition.target in RUNNING:
             self.hand_over()  # This node never gives up for a lack, so the other node would never get its turn.
-        self._started, self.since = True, utc_text()
+        self._started = True
+        self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
             self._told_state = self.state
@@ -335,7 +329,7 @@ class ModuleKeeper:
     def _settle(self) -> None:
         self.checks.follow(self.machine, is_new=self._started)
         self._settle_share()
-        self._remember()
+        self._file.follow(self.machine, self.config.services, self.since)
         self.on_change()
 
     def _settle_share(self) -> None:
@@ -348,7 +342,8 @@ class ModuleKeeper:
         elif not good:
             wanted, reason = False, bad
         else:
-            wanted, reason, self._cause = True, "the application is well", ""
+            wanted, reason = True, "the application is well"
+            self._cause = ""
             self.machine.well()
         if wanted is not self.serving:
             self.serving = wanted
@@ -365,7 +360,8 @@ class ModuleKeeper:
             return
         due = self._due()
         now_s = time.monotonic()
-        commands, why = self.machine.resources(due.waits_for, now_s, unsure=due.unsure), due.why(ModuleAction.WAIT)
+        commands = self.machine.resources(due.waits_for, now_s, unsure=due.unsure)
+        why = due.why(ModuleAction.WAIT)
         stays = self.config.mode is ModuleMode.FARM and is_about_answers(due, self.config.checks)
         is_due = due.action is not ModuleAction.NONE and not (stays and self.machine.left_ill)
         if is_due and self.machine.busy is None and self.machine.state in RUNNING:
@@ -373,7 +369,8 @@ class ModuleKeeper:
             action = due.action
             if action is ModuleAction.SWAP and not self.hand_over():
                 action = ModuleAction.STOPSTART
-            self._cause, why = due.cause, due.why(due.action)
+            self._cause = due.cause
+            why = due.why(due.action)
             self._only = self._services_of(due)
             commands += self.machine.fail(action, due.cause, now_s, may_stay_ill=stays)
         if commands:
@@ -384,35 +381,3 @@ class ModuleKeeper:
     def _services_of(self, due: Due) -> tuple[str, ...]:
         causes = {name for verdict in due.verdicts for name, _ in verdict.causes}
         return next((check.services for check in self.config.checks if check.resource in causes), ())
-
-    def _remember(self) -> None:
-        machine = self.machine
-        was = self._memory
-        now = replace(
-            was,
-            boot=memory.boot_id(),
-            wanted=machine.wanted,
-            settled=machine.busy is None and machine.state in RUNNING,
-            rests=machine.busy is None and machine.state not in RUNNING,
-            loops=tuple(map(round, machine.loops.remaining(time.monotonic()))),
-            trouble=machine.trouble,
-            services=self.config.services,
-            since=self.since,
-        )
-        if replace(now, loops=was.loops) != was or len(now.loops) != len(was.loops):  # The ages grow by themselves.
-            self._save(now)
-
-    def _save(self, now: ModuleMemory) -> None:
-        try:
-            self._disk.do(lambda: memory.save(self._folder, now))
-        except FarmError as error:
-            self._outside.tell("module.forgetful", str(error))
-        self._memory = now
-
-
-def _content(path: Path) -> bytes:
-    """Scripts run with all rights; farmd may not read a file of another user's, and knows when it was changed."""
-    try:
-        return path.read_bytes()
-    except PermissionError:
-        return str(path.stat().st_mtime_ns).encode()

@@ -3,16 +3,22 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import secrets
+import shlex
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache
 from pathlib import Path
 
 from farmd.base.durable import replace_file
-from farmd.base.errors import writing
+from farmd.base.errors import FarmError, writing
 from farmd.base.lack import may_be_gone
+from farmd.base.patience import PatientWriter
+from farmd.modules.machine import RUNNING, ModuleMachine
 
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
@@ -48,6 +54,70 @@ class ModuleMemory:
     """The systemd units that farmd has started for it."""
     since: str = ""
     """When its scripts last started or stopped it, in UTC."""
+
+
+class MemoryFile:
+    """A keeper's memory, and the writing of it. A disk that is full or hangs does not stop the keeper."""
+
+    def __init__(self, folder: Path, complain: Callable[[str], None]) -> None:
+        """`complain` is told why the file could not be written."""
+        self.now = load(folder)
+        self._folder = folder
+        self._complain = complain
+        self._disk = PatientWriter()
+
+    @property
+    def is_of_this_boot(self) -> bool:
+        """The server has not been started anew since it was written."""
+        return self.now.boot == boot_id()
+
+    @property
+    def unsettling(self) -> str:
+        """A shell command after which the next farmd does not take the application for one that runs."""
+        return f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/{_FILE}\n'
+
+    def follow(self, machine: ModuleMachine, services: tuple[str, ...], since: str) -> None:
+        """Write what `machine` says, if that is new."""
+        was = self.now
+        now = replace(
+            was,
+            boot=boot_id(),
+            wanted=machine.wanted,
+            settled=machine.busy is None and machine.state in RUNNING,
+            rests=machine.busy is None and machine.state not in RUNNING,
+            loops=tuple(map(round, machine.loops.remaining(time.monotonic()))),
+            trouble=machine.trouble,
+            services=services,
+            since=since,
+        )
+        if replace(now, loops=was.loops) != was or len(now.loops) != len(was.loops):  # The ages grow by themselves.
+            self.write(now)
+
+    def write(self, now: ModuleMemory) -> None:
+        """Remember `now`, even if it cannot be written."""
+        try:
+            self._disk.do(lambda: save(self._folder, now))
+        except FarmError as error:
+            self._complain(str(error))
+        self.now = now
+
+    def close(self) -> None:
+        """Wait for the last write: a reload replaces this process, and its threads with it."""
+        self._disk.finish(2.0)
+
+
+def digest_of(folder: Path) -> str:
+    """What `ModuleMemory.configured` is for the module whose files are in `folder`."""
+    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    return hashlib.sha256(b"".join(map(_content, files))).hexdigest()[:16]
+
+
+def _content(path: Path) -> bytes:
+    """Scripts run with all rights; farmd may not read a file of another user's, and knows when it was changed."""
+    try:
+        return path.read_bytes()
+    except PermissionError:
+        return str(path.stat().st_mtime_ns).encode()
 
 
 @cache
