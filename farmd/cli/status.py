@@ -161,27 +161,28 @@ def _hindered(member: MemberData) -> Iterator[str]:
             yield f"no server can serve all of group {share['group']} ({why})"
 
 
-def modules_table(modules: list[ModuleData], now: str, style: Style) -> str:
+def modules_table(modules: list[ModuleData], now: str, style: Style, *, with_steps: bool = True) -> str:
     """One line a module: what it does here, since when, and its trouble."""
-    rows = [(one["name"], *_cells(one, now)) for one in modules]
+    rows = [(one["name"], *_cells(one, now, with_step=with_steps)) for one in modules]
     return table(("MODULE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
-    """The modules on this node, and mirror modules on the other nodes."""
+    """The modules on this node, and mirror modules on the other nodes. Their problems have the next steps."""
     modules, now = answer.data.get("modules", []), answer.generated_at
     if not said:
-        return modules_table(modules, now, style) if modules else ""
+        return modules_table(modules, now, style, with_steps=False) if modules else ""
     found = [*((one["name"], answer.node, one) for one in modules), *modules_of(answer.data, said)]
-    rows = sorted((name, node, *_cells(one, now)) for name, node, one in found)
+    rows = sorted((name, node, *_cells(one, now, with_step=False)) for name, node, one in found)
     return table(("MODULE", "NODE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
 
 
-def _cells(one: ModuleData | str, now: str) -> tuple[str, ...]:
+def _cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[str, ...]:
     if isinstance(one, str):
         return "mirror", "unknown", "", "", "", one
     clients = "yes" if one["serving"] else "no"
-    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, _trouble_of(one)
+    trouble = _trouble_of(one if with_step else one | {"way_out": ""})
+    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, trouble
 
 
 def _trouble_of(module: ModuleData) -> str:

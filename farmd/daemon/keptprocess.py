@@ -19,6 +19,8 @@ from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.host.processes import state_of
 
+NOT_STARTED = "it did not start: "
+"""How the cause of a failed start begins."""
 _START_S, _LONGEST_START_S = 30.0, 600.0
 """Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
 _LOOK_S = 0.02
@@ -119,7 +121,7 @@ class KeptProcess:
             try:
                 self._check()
             except FarmError as error:
-                cause = f"it did not start: {error.subject}: {error.cause}"
+                cause = f"{NOT_STARTED}{error.subject}: {error.cause}"
                 raise FarmError(self._name, cause, error.next_step) from error
             await self._launcher.start(self._program)
             see_log = self._launcher.see_log(self._program)
@@ -127,7 +129,7 @@ class KeptProcess:
                 async with asyncio.timeout(self._patience_s):
                     while (line := await self._look("started")) is None:
                         if (said := await self._launcher.last_words(self._program)) is not None:
-                            raise FarmError(self._name, f"it did not start: {said}", see_log)
+                            raise FarmError(self._name, f"{NOT_STARTED}{said}", see_log)
                         await asyncio.sleep(_LOOK_S)
                     self._patience_s = _START_S
                     return line

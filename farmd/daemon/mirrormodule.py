@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.phrases import counted
 from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
@@ -24,6 +24,7 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.copyseen import BLANK, REPLACED, promote_order, seen_of, step_after_refusal, without_register
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.mirrorstart import MirrorStarter
 from farmd.daemon.moduleplan import undecided
 from farmd.daemon.pairclients import PairClients, rule_book
 from farmd.daemon.pairfitness import PairFitness
@@ -56,8 +57,6 @@ _LOOK_S = 0.5
 """Seconds between two steps, unless an event wakes the loop earlier."""
 _SOON_S = 0.03
 """The same while this node waits for the module's clients: no event says when the filter begins to accept them."""
-_START_AGAIN_S = 2.0
-"""Seconds between two attempts to start the mirror."""
 _RETRY_ALONE_S = 10.0
 """When the other node has been gone for this long, this node starts a module again that it had given up."""
 _ASK_S = 1.5
@@ -103,7 +102,7 @@ class MirrorModule:
         self._group = next((group.index for group in config.groups if group.name == keeper.config.name), None)
         self._had_clients: bool | None = None
         self._strays = StraySweep(keeper)
-        self._trouble, self._start_at_s = "", 0.0
+        self._starter = MirrorStarter(mirror, mirrors, keeper, self._checkpoint, tell)
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._has_said_packing = False
@@ -166,7 +165,7 @@ class MirrorModule:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
             self._keeper.allow(False, at_once=True)  # The first step may wait for the engine, and restarts would fail.
-        with suppress(FarmError, OSError):  # `_start_mirror` reports what is wrong.
+        with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
         beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
@@ -219,7 +218,9 @@ class MirrorModule:
             await self._order_promote(accept)
         except DaemonUnreachable as error:
             step = "If it was added just now, run this again in a moment. Else see `farmctl mirror status`"
-            raise Refused(f"module {self._keeper.config.name}", f"its mirror: {error.cause}", step) from error
+            raise Refused(
+                f"module {self._keeper.config.name}", f"its mirror cannot be asked: {error.cause}", step
+            ) from error
         self.wake()
 
     async def _order_promote(self, accept: str) -> None:
@@ -344,8 +345,8 @@ class MirrorModule:
         status = await self._mirrors.status(self._mirror.name)
         if status["role"] == "stopped":
             if not self._keeper.machine.runs:  # Else the application has lost its files, and must end first.
-                await self._start_mirror()
-            return CopySeen(CopyRole.AWAY, obstacle=Obstacle(self._trouble or "its mirror starts"))
+                await self._starter.start()
+            return CopySeen(CopyRole.AWAY, obstacle=self._starter.obstacle)
         seen, is_barred = self._copy_of(status), bool(status.get("barred"))
         with suppress(FarmError):  # Barred: somebody may have unmounted the covers, and started the application below.
             await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
@@ -385,23 +386,6 @@ class MirrorModule:
             return Obstacle(why, give_up if error.subject == "the image" else "")
         self._keeper.first_mark.unlink(missing_ok=True)
         return Obstacle("its files here become the first copy")
-
-    async def _start_mirror(self) -> None:
-        """Start the mirror, even if somebody has stopped it: the module cannot run without it."""
-        if time.monotonic() < self._start_at_s:
-            return
-        self._start_at_s = time.monotonic() + _START_AGAIN_S
-        trouble = ""
-        try:
-            await self._mirrors.ensure(self._mirror)  # First, so that the application still serves meanwhile.
-            await self._checkpoint.write()
-            await self._keeper.clear()
-            await self._mirrors.keep_running(self._mirror)
-        except (FarmError, OSError) as error:
-            trouble = f"its mirror does not start: {reason_and_file(error)}"
-        if trouble and trouble != self._trouble:
-            self._tell("module.failed", trouble)
-        self._trouble = trouble
 
 
 def keys_of(config: FarmConfig, ring: KeyRing) -> Path:

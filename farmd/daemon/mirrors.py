@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,7 @@ from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body
 from farmd.daemon.keptprocess import KeptProcess
+from farmd.daemon.mirrorproblems import disk_advice, mirror_problems
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
@@ -79,6 +80,8 @@ class Mirrors(Part):
         """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
         """For each mirror of a module, the server names of its nodes 1 and 2."""
+        self.is_explained: dict[str, Callable[[], bool]] = {}
+        """For each mirror of a module: whether the module tells people now why the mirror does not start."""
 
     @property
     def is_needed(self) -> bool:
@@ -106,8 +109,11 @@ class Mirrors(Part):
     async def show(self) -> PartStatus:
         """Every mirror of this server, and what is wrong with those that should run."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
-        told = [{**one, "module": each["name"], **self._about(each, one)} for each in found for one in _problems(each)]
-        return PartStatus(found, cast(list[ProblemData], told))
+        explained = {name for name, is_so in self.is_explained.items() if is_so()}
+        problems = ((each, one) for each in found if each["name"] not in explained for one in mirror_problems(each))
+        told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
+        brief = [{**each, "why": "it does not start"} if each["name"] in explained else each for each in found]
+        return PartStatus(brief, cast(list[ProblemData], told))
 
     # ---- for modules ----
 
@@ -287,8 +293,8 @@ class Mirrors(Part):
             told = self._stopped(name)
             if wanted:
                 told["why"] = process.trouble or "farmd is starting it. If that lasts, see `farmctl events`"
-            if told["why"].endswith(("Read-only file system", "Input/output error")):
-                told["why"] += ". See `dmesg` and mend that disk. Until then only the other server can be primary"
+            if advice := disk_advice(told["why"]):
+                told["why"] += f". {advice}"
         except FarmError as error:
             told = self._stopped(name) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
@@ -386,32 +392,3 @@ def _is_serving(status: Mapping[str, Any]) -> bool:
     if status["role"] == "primary":
         return bool(status["gate"] == "alone" or status["peer"]["connected"])
     return status["role"] in ("secondary", "target")
-
-
-def _problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
-    """What a person should look at. A mirror that is not meant to run has no problems."""
-    if not status["wanted"]:
-        return
-    name = f"mirror {status['name']}"
-    look = f"See `farmctl mirror status {status['name']}`"
-    if status["role"] in ("stopped", "silent"):
-        yield ProblemData(severity="error", text=f"{name} does not run: {status['why']}", next_step=look, order="look")
-    elif status.get("split"):
-        demote = f"Only if that side is primary, run `farmctl mirror demote {status['name']}` there"
-        give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"
-        step = f"Choose the side to give up. {demote}. Then {give_up}"
-        yield ProblemData(severity="error", text=f"{name}: split brain, both sides have changes", next_step=step)
-    elif status.get("full"):
-        yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")
-    elif status.get("image_full"):
-        again = "For a larger image, remove the module or the mirror, and add it again: its files stay"
-        step = f"Delete what is not needed in {status['directory']}. {again}"
-        yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
-    elif status.get("trouble"):
-        is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
-        severity = "error" if is_down else "warning"
-        yield ProblemData(severity=severity, text=f"{name}: {status['trouble']}", next_step=look, order="look")
-    elif not status["in_sync"]:
-        severity = "warning" if status["serving"] else "error"
-        text = f"{name} is not in sync: {status['why']}"
-        yield ProblemData(severity=severity, text=text, next_step=look, order="look")

@@ -235,7 +235,8 @@ class ModuleHost(Part):
             except Exception as error:
                 text = str(error) if isinstance(error, FarmError) else f"{type(error).__name__}: {error}"
             if text != told:
-                self._tell(keeper.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=text)
+                cause = f"farmd cannot manage it: {text.partition('. ')[0]}"
+                self._tell(keeper.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause)
             keeper.obstacle = told = text
             await asyncio.sleep(_AGAIN_S)
             if keeper.has_begun:
@@ -331,7 +332,7 @@ class ModuleHost(Part):
         keeper = self._keeper(name)
         if severity == "error":
             keeper.scripts.complain(text)
-        self._tell(name, f"module.script_{severity}", text)
+        self._tell(name, f"module.script_{severity}", f"says: {text}")
         return Operation(accepted=True, text="recorded")
 
     async def output(self, name: str, run: str, offset: int) -> OutputData:

@@ -111,7 +111,7 @@ class PairFitness:
             wrong, step = await self._outdated()
         text = f"module {name} {wrong}"
         if wrong and (self.problem is None or self.problem["text"] != text):
-            self._tell("module.unfit", wrong, wrong)
+            self._tell("module.unfit", wrong, f"it {wrong}")
         severity = "warning" if role is CopyRole.PRIMARY else "error"  # Only a warning: a link need not lead to data.
         self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
 

@@ -97,7 +97,7 @@ class StandbyTrial:
                 if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
                     break
         except FarmError as error:
-            self._tell(FAILED, f"cannot be tried on its standby: {error}", str(error))
+            self._tell(FAILED, f"cannot be tried on its standby: {error}", "it cannot be tried on its standby")
             (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
         if self._goes_on():
             await asyncio.sleep(_AGAIN_S)
@@ -107,7 +107,7 @@ class StandbyTrial:
         if self._last["good"]:
             self._tell(PASSED, text)
         else:
-            self._tell(FAILED, text, text)
+            self._tell(FAILED, text, f"it {text}")
 
     def _goes_on(self) -> bool:
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))

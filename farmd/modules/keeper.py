@@ -315,7 +315,7 @@ class ModuleKeeper:
             failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
-            self._outside.tell("module.failed", failure, failure)
+            self._outside.tell("module.failed", f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
             self.hand_over()  # This node never gives up for a lack, so the other node would never get its turn.
         self._started = True

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.daemon.mirrors import _problems
+from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernelmounts import layers, top
 from farmd.mirror.datapath.packing import pack
@@ -291,7 +291,9 @@ def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_i
 
         assert not one.status()["image_full"]
         _fill(one.data / "filler")
-        assert "mirror m: its image is full" in [each["text"] for each in _problems(one.status() | {"wanted": True})]
+        assert "mirror m: its image is full" in [
+            each["text"] for each in mirror_problems(one.status() | {"wanted": True})
+        ]
 
 
 def test_a_forced_demotion_ends_who_is_in_an_image() -> None:

@@ -14,17 +14,27 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import BadRequest, FarmError, PeerError, Refused
+from farmd.cli.output import Style
+from farmd.cli.status import render
+from farmd.client import Answer
+from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
 from farmd.daemon.copyseen import seen_of
 from farmd.daemon.mirrormodule import MirrorModule
+from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.mirrorstart import MirrorStarter
+from farmd.daemon.moduleproblems import module_problems
 from farmd.daemon.pairclients import clients_here
+from farmd.daemon.part import PartStatus
 from farmd.daemon.shares import owner_weights
 from farmd.host.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import weights_table
+from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole
-from tests.unit import farms
+from tests.unit import fakefarmd, farms
+from tests.unit.test_cli_elsewhere import NOW, SECOND
 
 ME, OTHER, THIRD = farms.NODES
 GROUP = 1
@@ -355,3 +365,34 @@ def test_a_swap_to_a_server_that_is_off_says_so() -> None:
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
     with pytest.raises(Refused, match="node2 does not answer"):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
+    """`is_wanted`: the mirror has run before."""
+    reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=Obstacle(""))
+    config = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800")
+    save(tmp_path / "db", config)
+    if is_wanted:
+        (tmp_path / "db" / WANTED).touch()
+    launcher = AsyncMock(last_words=AsyncMock(return_value=reason), see_log=lambda _: "See the log")
+    mirrors = Mirrors(tmp_path, launcher, MagicMock())
+    starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
+
+    async def story() -> PartStatus:
+        await mirrors._process("db").try_to_start()
+        await starter.start()
+        assert (reason in str((await mirrors.show()).problems)) is is_wanted, "a stopped module does not say it"
+        keeper.waits_for = starter.obstacle
+        return await mirrors.show()
+
+    shown = asyncio.run(story())
+    module: Any = SECOND | {"state": "WAIT", "waits_for": starter.obstacle.why, "way_out": starter.obstacle.way_out}
+    problems = [*shown.problems, *module_problems([module])]
+    status: Any = fakefarmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
+    text = render(Answer(status, "node1", NOW, (), {}), Style(False))
+
+    assert text.count(reason) == 1
+    step = f"Mend this, then it starts by itself: {reason}. See the log"
+    assert f"!! module db waits: its mirror does not start\n   -> {step}\n" in text
+    assert tell.call_args.args[2] == "its mirror does not start", "a story says it after `because`"

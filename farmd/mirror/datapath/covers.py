@@ -28,6 +28,7 @@ from pathlib import Path
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.phrases import some_of
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
 from farmd.mirror.datapath.holders import users
@@ -117,7 +118,7 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
     with suppress(OSError):  # as on a full disk; the refusal matters more
         if not (folder / BYPASSED).exists():
             replace_file(folder / BYPASSED, os.fsencode(path))
-    cause = f"these use the backing directory without the mirror, and might write there: {', '.join(programs)}"
+    cause = f"these use the backing directory without the mirror, and might write there: {some_of(programs)}"
     return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 
 

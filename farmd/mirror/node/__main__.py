@@ -79,7 +79,7 @@ def main() -> int:
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(folder))
     except (FarmError, OSError) as error:
-        sys.stderr.write(f"mirror: {reason_and_file(error)}\n")
+        sys.stderr.write(f"{reason_and_file(error)}\n")
         return 1
     return 0
 

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is wrong with a mirror on this server, in words. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from farmd.model.answers import ProblemData
+
+
+def disk_advice(why: str) -> str:
+    """The next step if an agent does not start because of its disk; else ""."""
+    is_disk = why.endswith(("Read-only file system", "Input/output error"))
+    return "See `dmesg` and mend that disk. Until then only the other server can be primary" if is_disk else ""
+
+
+def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
+    """What a person should look at. A mirror that is not meant to run has no problems."""
+    if not status["wanted"]:
+        return
+    name = f"mirror {status['name']}"
+    look = f"See `farmctl mirror status {status['name']}`"
+    if status["role"] in ("stopped", "silent"):
+        yield ProblemData(severity="error", text=f"{name} does not run: {status['why']}", next_step=look, order="look")
+    elif status.get("split"):
+        demote = f"Only if that side is primary, run `farmctl mirror demote {status['name']}` there"
+        give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"
+        step = f"Choose the side to give up. {demote}. Then {give_up}"
+        yield ProblemData(severity="error", text=f"{name}: split brain, both sides have changes", next_step=step)
+    elif status.get("full"):
+        yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")
+    elif status.get("image_full"):
+        again = "For a larger image, remove the module or the mirror, and add it again: its files stay"
+        step = f"Delete what is not needed in {status['directory']}. {again}"
+        yield ProblemData(severity="error", text=f"{name}: its image is full", next_step=step)
+    elif status.get("trouble"):
+        is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
+        severity = "error" if is_down else "warning"
+        yield ProblemData(severity=severity, text=f"{name}: {status['trouble']}", next_step=look, order="look")
+    elif not status["in_sync"]:
+        severity = "warning" if status["serving"] else "error"
+        text = f"{name} is not in sync: {status['why']}"
+        yield ProblemData(severity=severity, text=text, next_step=look, order="look")
