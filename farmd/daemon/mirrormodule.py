@@ -105,6 +105,7 @@ class MirrorModule:
         self._starter = MirrorStarter(mirror, mirrors, keeper, self._checkpoint, tell)
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
+        self._peer_said = Hindrance.NONE
         self._has_said_packing = False
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
@@ -138,7 +139,7 @@ class MirrorModule:
         if self.fitness.problem is not None:
             yield self.fitness.problem
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
-            yield self.fitness.stopped_there()
+            yield self.fitness.unwilling_peer(self._peer_said)
         name, pair = self._keeper.config.name, self._keeper.config.pair
         if pair is not None and pair.by_itself and (problem := undecided(self._config, name, pair.nodes)):
             yield problem
@@ -319,7 +320,8 @@ class MirrorModule:
         if (hindrance_of(report, self._config.me.id, group) is Hindrance.NOT_WELL) is wanted:
             await self._engine.ask("hinder", group=group, there=not wanted, ordered=True)
         is_heard = report.view is not None and self._peer.id in report.view.members
-        return not is_heard or hindrance_of(report, self._peer.id, group) < Hindrance.NOT_WELL
+        self._peer_said = hindrance_of(report, self._peer.id, group) if is_heard else Hindrance.NONE
+        return self._peer_said < Hindrance.NOT_WELL
 
     async def _wake_clients(self, report: EngineReport) -> None:
         """When this node gets the module's clients, end their connections to the other node, so that they reconnect."""

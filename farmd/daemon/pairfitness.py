@@ -20,9 +20,11 @@ from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.module import ModuleConfig
 from farmd.daemon.clusternodes import ClusterNodes
+from farmd.daemon.hindered import START_FARMD
 from farmd.daemon.mirrors import Mirrors
 from farmd.host import command, datafolders, listeners, systemd
 from farmd.model.answers import ProblemData
+from farmd.model.hindrance import Hindrance
 from farmd.modules import catalogue
 from farmd.modules.outside import TellWhy
 from farmd.modules.takeover import CopyRole
@@ -59,11 +61,18 @@ class PairFitness:
                     again_s = now_s + _MENDED_S
             await asyncio.sleep(to_next(_LOOK_S))
 
-    def stopped_there(self) -> ProblemData:
-        """The problem that the primary shows while the module is stopped on the peer."""
+    def unwilling_peer(self, said: Hindrance) -> ProblemData:
+        """The problem that the primary shows while the peer would not run the module. `said`: in its heartbeats."""
         name, peer = self._config.name, self._peer
-        step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
-        text = f"module {name} is stopped on {peer}, so it would not take over"
+        if said is Hindrance.NOT_WELL:
+            text = f"module {name} is stopped on {peer}, so it would not take over"
+            step = f"Run `farmctl --node {peer} module start {name}`; if farmd does not run there, start that first"
+        elif said is Hindrance.UNATTENDED:
+            text = f"farmd does not run on {peer}, so {peer} would not take module {name} over"
+            step = START_FARMD.format(peer)
+        else:
+            text = f"{peer} would not take module {name} over: farmd there has not ended the old application yet"
+            step = f"If this lasts, see whether farmd runs on {peer}: `systemctl status farmd`"
         return ProblemData(severity="error", text=text, next_step=step, module=name)
 
     async def missing(self) -> str:

@@ -396,3 +396,24 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     step = f"Mend this, then it starts by itself: {reason}. See the log"
     assert f"!! module db waits: its mirror does not start\n   -> {step}\n" in text
     assert tell.call_args.args[2] == "its mirror does not start", "a story says it after `because`"
+
+
+@pytest.mark.parametrize(
+    ("there", "text"),
+    [
+        (Hindrance.UNATTENDED, "farmd does not run on node2, so node2 would not take module heavy over"),
+        (Hindrance.NONE, "node2 would not take module heavy over: farmd there has not ended the old application yet"),
+    ],
+)
+def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, text: str) -> None:
+    mirrors, engine = AsyncMock(on_news={}), AsyncMock(goes_by_our_config=lambda _: True)
+    peer = STATUS["peer"] | {"old_application": not there}
+    mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
+    report = farms.report(farms.view())
+    me, other, third = report.peers
+    engine.report.return_value = replace(report, peers=(me, replace(other, hindered=(there, there)), third))
+    module = module_with(mirrors, MagicMock(), engine)
+
+    asyncio.run(module._look())
+
+    assert [one["text"] for one in module.problems()] == [text]
