@@ -37,7 +37,7 @@ from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.modules.keeper import ModuleKeeper
-from farmd.modules.machine import Obstacle
+from farmd.modules.machine import ModuleState, Obstacle
 from farmd.modules.outside import TellWhy
 from farmd.modules.pairstate import PairState
 from farmd.modules.takeover import (
@@ -157,6 +157,14 @@ class MirrorModule:
     def is_standby(self) -> bool:
         """The other node is primary."""
         return self._machine.state is PairState.SECOND
+
+    def doubts(self, state: ModuleState) -> bool:
+        """Whether `state` says PRIM only because the application runs.
+
+        A farmd that starts adopts a running application before it has asked the mirror. And an application that has
+        lost its files needs some time to end. The other node may be primary during both.
+        """
+        return state is ModuleState.PRIM and self._machine.state in (PairState.WAIT, PairState.SECOND)
 
     def wake(self) -> None:
         """Have `run` take its next step at once: something has changed."""

@@ -49,6 +49,7 @@ from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, TellWhy
 from farmd.modules.warming import keep_warm
 
@@ -359,6 +360,8 @@ class ModuleHost(Part):
         if (trial := self._trials.get(keeper.config.name)) is not None:
             data["trial"] = trial.last
         pair, name = self._pairs.get(keeper.config.name), keeper.config.name
+        if pair is not None and pair.doubts(keeper.standing[0]):  # Not in `standing`: other modules would stop.
+            data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
             where = f"on this server. If it is in a replicated file, mend it on {pair.peer}"
             data["way_out"] = f"Mend that {where}. Then run `farmctl module start {name}` here"

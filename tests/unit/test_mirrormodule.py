@@ -22,6 +22,7 @@ from farmd.daemon.copyseen import seen_of
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.mirrorstart import MirrorStarter
+from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.moduleproblems import module_problems
 from farmd.daemon.pairclients import clients_here
 from farmd.daemon.part import PartStatus
@@ -31,7 +32,7 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import weights_table
-from farmd.modules.machine import Obstacle
+from farmd.modules.machine import ModuleState, Obstacle, Readiness
 from farmd.modules.takeover import CopyRole
 from tests.unit import fakefarmd, farms
 from tests.unit.test_cli_elsewhere import NOW, SECOND
@@ -417,3 +418,18 @@ def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Hindrance, te
     asyncio.run(module._look())
 
     assert [one["text"] for one in module.problems()] == [text]
+
+
+@pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
+def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
+    """The other node may have taken over while no farmd ran here."""
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
+    engine.report.return_value = farms.report(farms.view())
+    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    module = module_with(mirrors, keeper, engine)
+    host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
+
+    assert ModuleHost._data(host, keeper)["state"] == "WAIT"
+    asyncio.run(module._step())
+    assert ModuleHost._data(host, keeper)["state"] == shown
