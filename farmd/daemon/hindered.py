@@ -102,9 +102,9 @@ def _called_back(name: str, group: str) -> ProblemData:
 
 
 def _waiting(config: FarmConfig, name: str, group: str) -> ProblemData:
-    most_s = config.timing.hold_down_max_ns / 1e9
-    text = f"{name} can serve group {group} again, but waits up to {most_s:g} s. Each failure makes the wait longer"
-    step = "Wait: it takes clients again by itself"
+    first_s, most_s = config.timing.hold_down_ns / 1e9, config.timing.hold_down_max_ns / 1e9
+    text = f"{name} can serve group {group} again, and gets its clients back soon"
+    step = f"Wait {first_s:g} s. Only a node that has failed repeatedly waits longer, at most {most_s:g} s"
     return ProblemData(severity="warning", text=text, next_step=step, module=group)
 
 

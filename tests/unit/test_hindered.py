@@ -73,7 +73,8 @@ def test_a_node_that_recovers() -> None:
     """While others serve its clients it waits; once it has clients again it is well."""
     waits = status(report({N2: (Hindrance.RECOVERING,)}, {}))
     (problem,) = (one for one in waits["problems"] if "serve group" in one["text"])
-    assert problem["text"].startswith("node2 can serve group default again, but waits")
+    assert problem["text"] == "node2 can serve group default again, and gets its clients back soon"
+    assert problem["next_step"] == "Wait 3 s. Only a node that has failed repeatedly waits longer, at most 60 s"
     assert "node2 gets no new clients of group default (recovering)" in unhealthy(waits)
 
     serves = status(report(dict.fromkeys(farms.NODES, (Hindrance.RECOVERING,)), {}))

@@ -277,3 +277,11 @@ def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.Monk
         assert not lacks_after(1)
 
     asyncio.run(scene())
+
+
+@pytest.mark.parametrize("hangs", [True, False])
+def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) -> None:
+    node, hinder = Mock(), Mock()
+    node.status.return_value.planes = [Mock()]
+    unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, hinder, Mock(), Mock())._say(True)
+    hinder.assert_called_once_with(0, Hindrance.UNATTENDED, True, is_ordered=not hangs)

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import islice
+from typing import Protocol
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
@@ -52,6 +53,13 @@ _MEND_LOOKS = 5
 _SILENT = SILENT | {MemberState.UNHEARD}
 
 
+class HinderGroup(Protocol):
+    """Says of a group whether a hindrance is there."""
+
+    def __call__(self, group: int, hindrance: Hindrance, count: int, *, is_ordered: bool = False) -> None:
+        """See `Node.hinder`."""
+
+
 class Unattended:
     """Watches whether a daemon is there."""
 
@@ -61,14 +69,12 @@ class Unattended:
         node: Node,
         me: NodeId,
         configs: Mapping[ConfigId, EngineConfig],
-        hinder: Callable[[int, Hindrance, bool], None],
+        hinder: HinderGroup,
         leave: Callable[[], None],
         tell: Callable[[Event], None],
         watch_nat: Callable[[], None] | None = None,
     ) -> None:
-        """`server` knows whether a daemon is connected. `hinder` says of a group whether a hindrance is there
-        (`Node.hinder`). `watch_nat` is a deputy's work.
-        """
+        """`server` knows whether a daemon is connected. `watch_nat` is a deputy's work."""
         self._server = server
         self._node, self._me, self._configs = node, me, configs
         self._hinder = hinder
@@ -175,8 +181,10 @@ class Unattended:
             self._farewell.cancel()
 
     def _say(self, there: bool) -> None:
+        # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
+        is_ordered = not self._server.is_called
         for group in range(len(self._node.status(boot_ns()).planes)):
-            self._hinder(group, Hindrance.UNATTENDED, there)
+            self._hinder(group, Hindrance.UNATTENDED, there, is_ordered=is_ordered)
 
 
 def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> bool:
