@@ -76,6 +76,8 @@ class Mirrors(Part):
         self._launcher = launcher
         self._tell = tell
         self._processes: dict[str, KeptProcess] = {}
+        self._advice: dict[str, Callable[[], None]] = {}
+        """Tells of the signal that has stopped an agent. That waits until the agent is back: a shutdown needs none."""
         self.on_news: dict[str, Callable[[], None]] = {}
         """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
@@ -337,9 +339,18 @@ class Mirrors(Part):
         data = {"mirror": name} | event["data"] | {"at": event["at"]}
         if "cause" in data:
             data["cause"] = self._named(name, str(data["cause"]))
-        self._tell(event["type"], f"{name}: {self._named(name, event['text'])}", data)
+        tell = partial(self._tell, event["type"], f"{name}: {self._named(name, event['text'])}", data)
+        if event["type"] == "mirror.signalled":
+            self._advice[name] = tell
+        else:
+            tell()
         if name in self.on_news:
             self.on_news[name]()
+
+    def _hear_process(self, name: str, kind: str, text: str) -> None:
+        if kind == "started" and name in self._advice:
+            self._advice.pop(name)()
+        self._tell(f"mirror.process.{kind}", text, {"mirror": name, "cause": text.partition(";")[0]})
 
     def _named(self, name: str, text: str) -> str:
         """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""
@@ -359,16 +370,13 @@ class Mirrors(Part):
         if name not in self._processes:
             folder = self._folder / name
             program = LastingProcess(f"farm-mirror@{name}.service", "farmd.mirror.node", (str(folder),), folder / "log")
-            about = {"mirror": name}
             self._processes[name] = KeptProcess(
                 f"mirror {name}",
                 folder / SOCKET,
                 program,
                 self._launcher,
                 lambda event: self._hear(name, event),
-                lambda kind, text: self._tell(
-                    f"mirror.process.{kind}", text, about | {"cause": text.partition(";")[0]}
-                ),
+                partial(self._hear_process, name),
                 f"Start it with `farmctl mirror start {name}`",
                 lambda: _check_keys(self._config(name)),
             )

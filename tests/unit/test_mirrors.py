@@ -68,3 +68,14 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     text = asyncio.run(mirrors._post_order(request))["text"]
 
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
+
+
+def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: Path) -> None:
+    """At a shutdown the agent gets the same signal, and nobody needs advice."""
+    told = MagicMock()
+    process = Mirrors(tmp_path, MagicMock(), told)._process("m")
+    process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": ""})
+    for kind in ("lost", "failed", "started", "started"):
+        process._tell(kind, "")
+    kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
+    assert kinds == ["lost", "failed", "signalled", "started", "started"]
