@@ -52,6 +52,7 @@ from farmd.modules.takeover import (
     TellPair,
     can_hand_over,
 )
+from farmd.stories.book import TAKEOVER, UNSERVED_MS
 
 _LOOK_S = 0.5
 """Seconds between two steps, unless an event wakes the loop earlier."""
@@ -106,6 +107,8 @@ class MirrorModule:
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._peer_said = Hindrance.NONE
+        self._led_s: float | None = None
+        """When this farmd last saw a primary, on either node."""
         self._has_said_packing = False
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
@@ -247,7 +250,7 @@ class MirrorModule:
                 case AllowApplication(allowed, at_once):
                     self._keeper.allow(allowed, at_once=at_once)
                 case TellPair(kind, text):
-                    self._tell(kind, text, text.partition(": ")[2])
+                    self._tell(kind, text, text.partition(": ")[2], self._gap() if kind == TAKEOVER else None)
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
@@ -256,6 +259,10 @@ class MirrorModule:
                 case AskForHandover():
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
+
+    def _gap(self) -> dict[str, int]:
+        """For the story of a takeover: a primary whose farmd is stopped leaves no event of its end."""
+        return {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
         """Hide a drain or swap from the machine until the application has written its memory to disk."""
@@ -316,6 +323,8 @@ class MirrorModule:
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
             self._keeper.order("start")  # Restarts did not help before, but no other node is left.
         copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        if copy.peer_serves or copy.role is CopyRole.PRIMARY:
+            self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not copy.runs_there
         self._seen = PairSeen(copy, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
         return self._seen

@@ -7,7 +7,7 @@ from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
-from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, TAKEOVER, Draft
+from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, TAKEOVER, UNSERVED_MS, Draft
 from farmd.stories.moments import Moment, span
 
 
@@ -205,7 +205,9 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         # A node served the module until then, so earlier starts of servers do not count.
         left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
         starts = {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
-        if node in starts and cause == said:
+        if (led_ms := _last_led(own)) is not None:  # The module had a primary after this server's start.
+            since_ms = since_ms if since_ms < draft.began_ms else min(since_ms, led_ms)
+        elif node in starts and cause == said:
             return _cold_start(draft, starts, served)
     text = f"{draft.module} moved to {node}, because {cause}."
     if served is None:
@@ -225,6 +227,11 @@ def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
             if one.node not in draft.nodes:
                 since_ms = one.at_ms
     return since_ms
+
+
+def _last_led(own: Sequence[Moment]) -> int | None:
+    """When the node that takes over last saw a primary; None if it has seen none."""
+    return next((one.at_ms - int(one.data[UNSERVED_MS]) for one in own if UNSERVED_MS in one.data), None)
 
 
 def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) -> StoryText:

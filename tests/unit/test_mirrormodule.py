@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import ANY, AsyncMock, MagicMock
 
 import pytest
 
@@ -433,3 +433,19 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
     assert ModuleHost._data(host, keeper)["state"] == "WAIT"
     asyncio.run(module._step())
     assert ModuleHost._data(host, keeper)["state"] == shown
+
+
+@pytest.mark.parametrize("was_led", [True, False])
+def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.MonkeyPatch, *, was_led: bool) -> None:
+    clock = MagicMock()
+    monkeypatch.setattr("farmd.daemon.mirrormodule.time", clock)
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
+    module = module_with(mirrors, keeper, engine)
+    module._tell = tell = MagicMock()
+    for now_s in (0, 1, 7):
+        clock.monotonic.return_value = now_s
+        peer = {"connected": True, "primary": was_led and not now_s}
+        mirrors.status.return_value = STATUS | {"why": "", "peer": peer, "history": []}
+        asyncio.run(module._step())
+    tell.assert_called_once_with("module.takes_over", ANY, ANY, {"unserved_ms": 7000} if was_led else {})

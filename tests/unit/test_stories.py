@@ -514,6 +514,16 @@ def test_a_takeover_after_a_power_cut_of_all_servers_says_so_and_not_that_one_wa
     assert told.cause == "node2 had lost power or was rebooted"
 
 
+def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd() -> None:
+    taken = [
+        event(12, 54_000, "module.takes_over", module="web", cause="nobody serves it", unserved_ms=5_000),
+        event(14, 58_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    told = tell(book.drafts[0], [*moments_of("node2", [BOOTED], NAMES), *moments])
+    assert told.text == "web moved to node2, because nobody serves it. Clients waited 9 s."
+
+
 def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
     """The other one had been rebooted before, and had not everything yet."""
     leaves = event(11, 1000, "module.share", module="web", cause="it is stopped", serves=False)
