@@ -31,7 +31,7 @@ from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.phrases import some_of
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
-from farmd.mirror.datapath.holders import users
+from farmd.mirror.datapath.inuse import users
 from farmd.mirror.datapath.kernelmounts import (
     FILE_SYSTEM,
     bind,
@@ -71,7 +71,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 def cover(config: MirrorConfig, folder: Path) -> None:
     """Cover every directory that is not covered yet. Only with the agent's lock held.
 
-    Raises Refused if something uses a backing directory (see `holders.users`): what it writes there would be lost.
+    Raises Refused if something uses a backing directory (see `inuse.users`): what it writes there would be lost.
     """
     text = _notice(config, folder)
     uncovered = []
@@ -104,7 +104,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if something uses a backing directory in spite of its cover (see `holders.users`).
+    """Raise Refused if something uses a backing directory in spite of its cover (see `inuse.users`).
 
     Call it between `open_copies` and `close_copies`.
     """

@@ -14,7 +14,7 @@ from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.holders import users_of_device
+from farmd.mirror.datapath.inuse import users_of_device
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
