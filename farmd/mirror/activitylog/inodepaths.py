@@ -169,7 +169,7 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
         if any(_stat(root, each) is None for each in folders):
-            list(_paths_of_inodes(root, (), lambda path: len(path) >= _PATH_MAX))  # Opens every directory.
+            _open_all_folders(root)
     except OSError:
         return True
     return False
@@ -191,20 +191,30 @@ def _stat(root: int, handle: bytes) -> os.stat_result | None:
         return st if st.st_nlink else None
 
 
-def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
-    """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts.
+def _open_all_folders(root: int) -> None:
+    """Raise OSError if a directory cannot be opened. Leaves out other mounts, and paths that are too long to open."""
+    folders = [b""]
+    while folders:
+        folder = folders.pop()
+        with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
+            # Most files are in directories without subdirectories. The link count shows those, except on Btrfs, where
+            # it is always 1. They need not be listed.
+            if fd is None or (folder and os.fstat(fd).st_nlink == _LINKS_OF_A_LEAF):
+                continue
+            with os.scandir(fd) as entries:
+                below = [join(folder, os.fsencode(each.name)) for each in entries if each.is_dir(follow_symlinks=False)]
+        folders += [path for path in below if len(path) < _PATH_MAX]
 
-    Without `numbers` it only opens all directories. It then does not list a directory whose link count shows that it
-    has no subdirectories: most files are in such directories.
-    Btrfs gives every directory the link count 1, so there all are listed.
-    """
+
+def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
+    """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts."""
     folders = [b""]
     while folders:
         folder = folders.pop()
         if len(folder) >= _PATH_MAX:
             raise OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG), folder)
         with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
-            if fd is None or (folder and not numbers and os.fstat(fd).st_nlink == _LINKS_OF_A_LEAF):
+            if fd is None:
                 continue
             with os.scandir(fd) as entries:
                 for entry in entries:
