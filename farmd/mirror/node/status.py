@@ -18,7 +18,7 @@ from farmd.mirror.node.disk import is_image_full, why_unreachable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.mirror.protocol.status import EITHER, MirrorStatus
+from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
@@ -108,8 +108,8 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
         return "this copy cannot be brought up to date until its file system is mended"
     is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
-        if status.why.endswith(EITHER) and agent.failover.trouble():
-            return status.why.replace(EITHER, f"promote node {status.record.history[-1].node}, which was primary last")
+        if status.may_promote_either and agent.failover.trouble():
+            return f"nobody is primary; promote node {status.record.history[-1].node}, which was primary last"
         return status.why + _snapshot_text(agent, status.phase)
     cause, step = doubt
     if not status.connected or status.newer == "peer":

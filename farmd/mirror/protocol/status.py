@@ -15,8 +15,6 @@ from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_th
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
-EITHER = "promote either node"
-
 
 @dataclass(frozen=True, slots=True)
 class MirrorStatus:
@@ -38,6 +36,8 @@ class MirrorStatus:
 
     None: not known, or each copy may have writes that the other lacks.
     """
+    may_promote_either: bool
+    """Nobody is primary, both copies are equal, and the core knows no reason to prefer one of the nodes."""
     why: str
     """One sentence: the copies are in sync, or why they are not."""
 
@@ -55,6 +55,7 @@ def status_of(state: MirrorState) -> MirrorStatus:
         resync_halted=is_resync_halted(state),
         peer_history=state.peer_hello.history if state.peer_hello else (),
         newer=_newer(state),
+        may_promote_either=_may_promote_either(state),
         why=_why(state),
     )
 
@@ -70,6 +71,15 @@ def _newer(state: MirrorState) -> str | None:
     if mine.consistent and theirs.consistent and (mine.is_restored(theirs) or theirs.is_restored(mine)):
         return "peer" if mine.is_restored(theirs) else "this"
     return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
+
+
+def _may_promote_either(state: MirrorState) -> bool:
+    mine, theirs = state.hello(), state.peer_hello
+    if state.phase is not MirrorPhase.WAITING or theirs is None or state.split_brain or state.is_restored:
+        return False
+    return compare(mine, theirs) is Relation.EQUAL and all(
+        node.consistent and not (node.primary or node.claiming or node.hangs or node.touched) for node in (mine, theirs)
+    )
 
 
 def _why(state: MirrorState) -> str:
@@ -142,6 +152,8 @@ def _how_to_fill(state: MirrorState) -> str:
 
 def _whom_to_promote(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
+    if _may_promote_either(state):
+        return "promote either node"
     if (later := state.newer_peer) is not None and not later.consistent:
         return f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}"
     if later is not None:
@@ -160,9 +172,9 @@ def _whom_to_promote(state: MirrorState) -> str:
             f"they wrote, or {other} to discard it"
         )
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
-    if not is_equal or state.record.claim is not None:
-        return "promote this node"
-    return f"promote {peer}" if theirs.claiming else EITHER
+    if is_equal and theirs.claiming and state.record.claim is None:
+        return f"promote {peer}"
+    return "promote this node"
 
 
 def _why_primary(state: MirrorState) -> str:
