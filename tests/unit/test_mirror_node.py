@@ -90,12 +90,12 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
 
     async def check() -> None:
         agent = _agent(tmp_path)
-        await agent._ask_arbiter(ClaimRegister(claim, ordered=False))
+        await agent.questions.ask(ClaimRegister(claim, ordered=False))
         agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node serves no more", {}))
-        await agent._ask_arbiter(ReadRegister())
+        await agent.questions.ask(ReadRegister())
         assert cause in _trouble(agent, connected=False)
         (tmp_path / "register.new").unlink()
-        await agent._ask_arbiter(ReadRegister())
+        await agent.questions.ask(ReadRegister())
         assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
         assert "promote the other node" in _trouble(agent, connected=True)
         with patch("farmd.mirror.protocol.status._newer", return_value="this"):
@@ -364,8 +364,8 @@ def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -
     async def run() -> None:
         agent = _agent(tmp_path)
         agent.arbiter = cast(Arbiter, Slow())
-        await asyncio.gather(*(agent._ask_arbiter(ReadRegister()) for _ in range(4)))
-        await agent._ask_arbiter(ReadRegister())
+        await asyncio.gather(*(agent.questions.ask(ReadRegister()) for _ in range(4)))
+        await agent.questions.ask(ReadRegister())
 
     asyncio.run(run())
     assert len(asked) == 2
@@ -375,7 +375,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
-    monkeypatch.setattr("farmd.mirror.node.agent._CLAIM_DELAY_S", 0.2)
+    monkeypatch.setattr("farmd.mirror.node.questions._CLAIM_DELAY_S", 0.2)
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), ordered=False)
 
     async def run() -> None:
@@ -387,7 +387,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
         assert connection.lost
         (said,) = connection.said
         primary.peer.handlers[said[KIND]](said)
-        asked = asyncio.create_task(primary._ask_arbiter(claim))
+        asked = asyncio.create_task(primary.questions.ask(claim))
         await asyncio.sleep(0.1)
         arbiter.claim.assert_not_called()
         await asked
@@ -397,7 +397,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
         for _ in range(2):
             await primary._step()
         async with asyncio.timeout(0.1):
-            await primary._ask_arbiter(claim)
+            await primary.questions.ask(claim)
 
     asyncio.run(run())
 

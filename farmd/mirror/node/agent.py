@@ -27,8 +27,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
-from farmd.base.lineformat import Message
+from farmd.base.errors import FarmError, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
@@ -42,21 +41,19 @@ from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.promotion_times import PromotionTimes
+from farmd.mirror.node.questions import ArbiterQuestions
 from farmd.mirror.node.resync import Resync, SourceUnreadable
 from farmd.mirror.node.secondary import SecondarySide
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
-from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.orders import Order, Promote
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
 _RETRY_S = 1.0
-_CLAIM_DELAY_S = 2.0
-"""Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
 _LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
 _log = logging.getLogger(__name__)
 
@@ -69,14 +66,13 @@ class Agent:
     hanging_disk = ""  # Which disk hangs now, in words for the status.
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
-        self.config, self.folder, self.files = config, folder, files
+        self.config = config
+        self.folder = folder
+        self.files = files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
         self.on_event: Callable[[dict[str, Any]], None] = lambda _: None
         self.promotion_times = PromotionTimes()
         self.trouble = ""  # What went wrong last, in words for the status.
-        self._arbiter_trouble: FarmError | None = None
-        """Why the arbiter has not answered the last question."""
-        self._asking: set[do.Command] = set()  # Questions to the arbiter that are under way.
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._orders: dict[int, asyncio.Future[None]] = {}
@@ -92,19 +88,17 @@ class Agent:
 
         mirror, keys, root = bytes.fromhex(config.mirror), files.keys, files.root
         self.peer = MirrorPeer(config, keys, self.post)
-        self.peer.handlers["takes-over"] = self._delay_claim
-        self.old_application, self.failover = OldApplication(self.peer), FailoverCheck(self)
-        self._may_go_on = asyncio.Event()
-        """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
-        self._may_go_on.set()
+        self.old_application = OldApplication(self.peer)
+        self.failover = FailoverCheck(self)
+        self.questions = ArbiterQuestions(self)
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
         lost = do.MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
-        self._children = children = SpareChild(root, files.lock, files.receiver_folder)
-        self.primary = PrimarySide(config, folder, files, children.take, self.post, self.peer, self.journal)
-        self.secondary = SecondarySide(config, files, children.take, self.peer, self.journal, self.snapshot)
+        self._children = SpareChild(root, files.lock, files.receiver_folder)
+        self.primary = PrimarySide(config, folder, files, self._children.take, self.post, self.peer, self.journal)
+        self.secondary = SecondarySide(config, files, self._children.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
         self.throttle = Throttle(config, self.primary.stats, self.resync)
@@ -150,7 +144,7 @@ class Agent:
             async with asyncio.timeout(min(wait_s, 3600.0)):
                 event = await self._queue.get()
         if isinstance(event, on.PeerConnected):
-            self._may_go_on.set()
+            self.questions.end_delay()
             self.failover.tell()
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
@@ -187,7 +181,7 @@ class Agent:
             case do.Persist():
                 self._persist(command)
             case do.ClaimRegister() | do.ReadRegister():
-                self._tasks.start(self._ask_arbiter(command))
+                self._tasks.start(self.questions.ask(command))
             case do.Connect():
                 self.peer.connect()
             case do.Disconnect():
@@ -230,7 +224,7 @@ class Agent:
             case do.StopAgent():
                 self._halted = True
 
-    # ---- what commands do: record and register ----
+    # ---- what commands do: the record ----
 
     async def _recover(self) -> None:
         """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
@@ -248,38 +242,6 @@ class Agent:
         self.snapshot.record_written(command.record)
         if command.record.consistent or command.record.is_blank:
             self.arbiter.follow(command.record.generation)
-
-    async def _ask_arbiter(self, command: do.ClaimRegister | do.ReadRegister) -> None:
-        if command in self._asking:
-            return  # The core repeats questions. On a busy server, duplicates would slow each other down.
-        self._asking.add(command)
-        try:
-            if isinstance(command, do.ClaimRegister):
-                if command.claim.reason is ClaimReason.ALONE:
-                    await self._may_go_on.wait()
-                with self.promotion_times.part(do.ClaimRegister):
-                    answer = await self.arbiter.claim(command.claim, command.ordered)
-                self.post(on.ClaimAnswered(command.claim, answer))
-            else:
-                self.post(on.RegisterRead(await self.arbiter.read()))
-            if self._arbiter_trouble is not None and self.trouble == reason_and_file(self._arbiter_trouble):
-                self.trouble = ""
-            self._arbiter_trouble = None
-        except (OSError, FarmError) as error:
-            if not isinstance(error, FarmError):
-                error = FarmError("the arbiter", reason(error), "See that this server reaches it")
-            self.trouble, self._arbiter_trouble = reason_and_file(error), error  # the core repeats the question
-        finally:
-            self._asking.discard(command)
-
-    def _delay_claim(self, _: Message) -> None:
-        """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
-
-        Otherwise: 1. the farm gives the clients to the peer, which disconnects; 2. this node goes on alone, though no
-        client reaches it; 3. the peer, which has the clients, is denied the register and cannot serve.
-        """
-        self._may_go_on.clear()
-        asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self._may_go_on.set)
 
     # ---- the copy ----
 
@@ -374,7 +336,7 @@ class Agent:
             async with asyncio.timeout(timeout_s):
                 await answer
         except TimeoutError as error:
-            if (silence := self.arbiter_silence()) is not None:
+            if (silence := self.questions.silence()) is not None:
                 raise silence from error
             cause = f"it is not done after {timeout_s:g} s" + f" ({self.trouble})" * bool(self.trouble)
             name = type(order).__name__.lower().removesuffix("order")
@@ -382,16 +344,9 @@ class Agent:
         finally:
             del self._orders[id(order)]
 
-    def arbiter_silence(self) -> FarmError | None:
-        """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
-        silence = self._arbiter_trouble
-        if silence is None or self.core.phase is not MirrorPhase.CLAIMING:
-            return None
-        cause = f"nobody knows whose data are newest until the arbiter answers: {silence.cause}"
-        return TimedOut("promote", cause, f"{silence.next_step}. This node is primary as soon as it answers")
-
     def _answer_order(self, command: do.OrderDone | do.OrderRefused) -> None:
-        order, mount_error = command.order, self._mount_error if isinstance(command.order, Promote) else None
+        order = command.order
+        mount_error = self._mount_error if isinstance(order, Promote) else None
         error = command.error if isinstance(command, do.OrderRefused) else mount_error
         self.promotion_times.end(order, error)
         answer = self._orders.get(id(order))

@@ -159,7 +159,7 @@ class AgentCalls:
     async def _prepared(self, order: Promote) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
         agent = self._agent
-        if (silence := agent.arbiter_silence()) is not None:
+        if (silence := agent.questions.silence()) is not None:
             raise silence
         await agent.primary.keep_covered()
         if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.

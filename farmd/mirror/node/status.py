@@ -146,7 +146,7 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     of_disk = _disk_trouble(agent, in_sync=in_sync)
     found = agent.resync.last_verify.trouble(in_sync=in_sync)
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
-    of_failover = "" if agent.arbiter_silence() else agent.failover.trouble()
+    of_failover = "" if agent.questions.silence() else agent.failover.trouble()
     return {
         "trouble": ". Also, ".join(filter(None, (of_disk or _trouble(agent, connected=connected), found, of_failover))),
         "has_disk_trouble": bool(of_disk or found),

@@ -25,6 +25,7 @@ from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.promotion_times import PromotionTimes
+from farmd.mirror.node.questions import ArbiterQuestions
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.core import MirrorCore
@@ -67,7 +68,7 @@ class Copies(World):
         for host in self.hosts.values() if self.sessions != before else ():
             self.heard_ns[host] = self.now_ns
             if (its := self.server(host).agent) is not None:
-                its._may_go_on.set()
+                its.questions.end_delay()
 
     def deliver(self, host: Host) -> bool:
         if not self._hears(host):
@@ -175,9 +176,7 @@ class SimAgent(agent.Agent):
         self.config, self.folder = server.mirror, Path("mirror")
         self.events, self.on_event = deque(maxlen=1), lambda _: None
         self.trouble, self.promotion_times, self.is_mounting = "", PromotionTimes(), False
-        self._arbiter_trouble, self._asking, self._orders, self._mount_error = None, set(), {}, None
-        self._tasks, self._may_go_on = Tasks(), asyncio.Event()
-        self._may_go_on.set()
+        self._orders, self._mount_error, self._tasks = {}, None, Tasks()
         host = server.copy
         vars(self).update(
             post=host.tell,
@@ -198,7 +197,7 @@ class SimAgent(agent.Agent):
             files=SimpleNamespace(image=None),
             journal=SimpleNamespace(is_untrusted=False, bypassed=""),
         )
-        self.peer.handlers["takes-over"] = self._delay_claim
+        self.questions = ArbiterQuestions(self)
         self.old_application, self.failover = OldApplication(self.peer), FailoverCheck(self)
         self.resync.last_verify = LastVerify(self.config, self.peer, self.folder)
         self.arbiter = arbiters.StoreArbiter(server.world.store_for(self.process), "db", MIRROR, host.me)

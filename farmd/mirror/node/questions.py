@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts the core's questions to the arbiter: claims and readings of the register. The answers go back as events."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
+from farmd.base.lineformat import Message
+from farmd.mirror.protocol.arbiter import ClaimReason
+from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
+from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
+from farmd.mirror.protocol.state import MirrorPhase
+
+if TYPE_CHECKING:
+    from farmd.mirror.node.agent import Agent
+
+_CLAIM_DELAY_S = 2.0
+"""Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""
+
+
+class ArbiterQuestions:
+    """The questions that are under way, and why the last one got no answer."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._under_way: set[ClaimRegister | ReadRegister] = set()
+        self._error: FarmError | None = None
+        """Why the arbiter has not answered the last question; None if it has."""
+        self._may_claim_alone = asyncio.Event()
+        """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
+        self._may_claim_alone.set()
+        agent.peer.handlers["takes-over"] = self._delay_claim
+
+    async def ask(self, question: ClaimRegister | ReadRegister) -> None:
+        """Ask the arbiter, and post its answer. A failure shows in the status; the core then repeats its question."""
+        if question in self._under_way:
+            return  # On a busy server, duplicates would slow each other down.
+        agent = self._agent
+        self._under_way.add(question)
+        try:
+            agent.post(await self._answer_to(question))
+            if self._error is not None and agent.trouble == reason_and_file(self._error):
+                agent.trouble = ""
+            self._error = None
+        except (OSError, FarmError) as error:
+            if not isinstance(error, FarmError):
+                error = FarmError("the arbiter", reason(error), "See that this server reaches it")
+            self._error = error
+            agent.trouble = reason_and_file(error)
+        finally:
+            self._under_way.discard(question)
+
+    def silence(self) -> FarmError | None:
+        """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
+        if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
+            return None
+        cause = f"nobody knows whose data are newest until the arbiter answers: {self._error.cause}"
+        return TimedOut("promote", cause, f"{self._error.next_step}. This node is primary as soon as it answers")
+
+    def end_delay(self) -> None:
+        """Let a claim to go on alone be sent at once again: see `_delay_claim`."""
+        self._may_claim_alone.set()
+
+    async def _answer_to(self, question: ClaimRegister | ReadRegister) -> ClaimAnswered | RegisterRead:
+        agent = self._agent
+        if isinstance(question, ReadRegister):
+            return RegisterRead(await agent.arbiter.read())
+        if question.claim.reason is ClaimReason.ALONE:
+            await self._may_claim_alone.wait()
+        with agent.promotion_times.part(ClaimRegister):
+            return ClaimAnswered(question.claim, await agent.arbiter.claim(question.claim, question.ordered))
+
+    def _delay_claim(self, _: Message) -> None:
+        """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
+
+        Otherwise: 1. the farm gives the clients to the peer, which disconnects; 2. this node goes on alone, though no
+        client reaches it; 3. the peer, which has the clients, is denied the register and cannot serve.
+        """
+        self._may_claim_alone.clear()
+        asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self.end_delay)
