@@ -40,13 +40,10 @@ def wait_for(lab: Lab, node: str, *command: str) -> None:
     Farm(lab).wait(f"{command} succeeds on {node}", lambda: lab.server(node).run(command).returncode == 0, seconds=120)
 
 
-def mirror_the_data(lab: Lab, package: Path) -> None:
-    """Node 1 is primary afterwards, and PostgreSQL runs nowhere."""
-    create = f"farmctl mirror create db --directory {DATA} --no-tls".split()
+def begin_mirror(lab: Lab, directory: str) -> None:
+    """Create and start the mirror `db` on both servers. Node 1 is primary afterwards, and node 2 is in sync."""
+    create = f"farmctl mirror create db --directory {directory} --no-tls".split()
     first, second = "10.77.0.11:7800", "10.77.0.12:7800"
-    for node in PAIR:
-        lab.server(node).install(package)
-        must(lab, node, "systemctl", "stop", UNIT)
     found = re.search(r"--id \w+", must(lab, "node1", *create, "--node", "1", "--listen", first, "--peer", second))
     assert found is not None
     must(lab, "node2", *create, "--node", "2", "--listen", second, "--peer", first, *found[0].split())
@@ -58,7 +55,10 @@ def mirror_the_data(lab: Lab, package: Path) -> None:
 
 def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1, packages=PACKAGES)
-    mirror_the_data(lab, package)
+    for node in PAIR:
+        lab.server(node).install(package)
+        must(lab, node, "systemctl", "stop", UNIT)
+    begin_mirror(lab, DATA)
     must(lab, "node1", "systemctl", "start", UNIT)
     psql(lab, "node1", "CREATE TABLE t AS SELECT generate_series(1, 3000) AS n")
     must(lab, "node1", "systemctl", "stop", UNIT)
