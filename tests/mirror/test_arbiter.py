@@ -3,13 +3,17 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from farmd.config.mirrorfile import load, save
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin
+from tests.mirror.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.test_loss import Writer
+from tests.promises import never
 
 
 def _change(node: MirrorNode, **settings: Any) -> None:
@@ -41,6 +45,94 @@ def test_no_order_gives_up_the_primary_while_the_witness_is_dead() -> None:
         two.wait_in_sync()
         nodes.kill_witness()
         one.ctl("stop", "--force")
+
+
+_WAITS_AFTER_THE_CHECK = """
+import asyncio, os
+from farmd.mirror.node.failover import FailoverCheck
+check = FailoverCheck.refuse_swap
+async def refuse_swap(self):
+    await check(self)
+    open({checked!r}, "w").close()
+    while os.path.exists({checked!r}):
+        await asyncio.sleep(0.05)
+FailoverCheck.refuse_swap = refuse_swap
+"""
+
+
+def test_a_swap_ends_by_itself_when_a_witness_that_died_after_the_check_is_back(tmp_path: Path) -> None:
+    checked = tmp_path / "checked"
+    with TwoNodes("mab", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as pool:
+        one, two = nodes.nodes
+        one.ctl("stop")
+        with mutated(tmp_path, _WAITS_AFTER_THE_CHECK.format(checked=str(checked))):
+            one.start()
+        nodes.start_witness()
+        begin(nodes)
+        (one.data / "file").write_text("before the swap")
+        swap = pool.submit(one.ctl, "swap")
+        one.wait("past the check", lambda _: checked.exists())
+        nodes.kill_witness()
+        checked.unlink()
+
+        with pytest.raises(Failed, match="has not said that it is primary"):
+            swap.result()
+        for node in nodes.nodes:
+            status = node.status()
+            assert "as soon as the arbiter agrees" in status["why"]
+            assert "10.93.0.1:7900" in status["trouble"]
+        assert "neither node can be promoted" in one.refused("promote")
+
+        nodes.start_witness()
+        equal(nodes, two)
+        assert two.status()["role"] == "primary"
+        assert (two.data / "file").read_text() == "before the swap"
+
+
+# The stream ends as soon as a resync has attached it. The agent is not told of that, as if the thread that reports it
+# were waiting for the disk. It hears of the resync's end only when the test removes the file `lost`.
+_LOSES_THE_NEW_STREAM = """
+import os, time
+from farmd.mirror.node.mounting import Mounting
+run = Mounting._run_resync
+def run_resync(self, *arguments):
+    ended = run(self, *arguments)
+    self._fs.detach()
+    open({lost!r}, "w").close()
+    while os.path.exists({lost!r}):
+        time.sleep(0.05)
+    return ended
+Mounting._run_resync = run_resync
+"""
+
+
+def test_a_late_grant_lets_no_write_return_that_a_peer_in_sync_lacks(tmp_path: Path) -> None:
+    lost = tmp_path / "lost"
+    with TwoNodes("mal", arbiter="witness:10.93.0.1:7900", peer_timeout_s=30, hold_s=90) as nodes:
+        one, two = nodes.nodes
+        one.ctl("stop")
+        with mutated(tmp_path, _LOSES_THE_NEW_STREAM.format(lost=str(lost))):
+            one.start()
+        nodes.start_witness()
+        begin(nodes)
+        nodes.kill_witness()
+        two.kill()
+        two.start()
+        one.wait("without its new stream", lambda _: lost.exists())
+        nodes.start_witness()
+        one.wait("allowed to go on alone", lambda status: status["gate"] == "alone")
+        lost.unlink()
+        two.wait_in_sync()
+
+        writer = Writer(one.data / "file")
+        writer.start()
+        writer.join(2)
+        never(not writer.is_alive(), "a write has returned, and node 2 may be promoted without it")
+
+        two.kill()
+        writer.join(DEADLINE_S)
+        assert not writer.is_alive()
+        assert writer.error is None
 
 
 def test_a_file_that_the_nodes_do_not_share_is_noticed_until_both_name_another() -> None:

@@ -44,16 +44,21 @@ class Mounting:
         self._mounted: LogKeeper | None = None
         self._sending = Background("a resync", send)
         self._attaching = threading.Lock()
-        """A resync attaches its stream before `end-resync` is answered, or never. The agent then detaches it."""
+        """A resync attaches its stream before `end-resync` is answered, or never. The agent then detaches it.
+
+        The lock also keeps that resync from attaching between the check and the effect of `go-alone`.
+        """
+        self._was_attached = False
+        """A stream was attached after the last order `detach`. It may have been lost since."""
         self._link: FrameSocket | None = None
         self._rate_bytes_s = 0
         """Limit of a resync while applications write; 0: none."""
         self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
             "mount": self._mount,
             "attach": self._attach,
-            "go-alone": lambda _, __: self._fs.go_alone(),
+            "go-alone": self._go_alone,
             "refuse": lambda _, __: self._fs.refuse(),
-            "detach": lambda _, __: self._fs.detach(),
+            "detach": self._detach,
             "await-acks": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
@@ -126,6 +131,23 @@ class Mounting:
     def _attach(self, order: Message, fds: list[int]) -> None:
         self._find_names()
         self._fs.attach(fds[0], order["stream_id"], order["epoch"], _tls(order, fds[0]))
+        self._was_attached = True
+
+    def _detach(self, _: Message, __: list[int]) -> None:
+        with self._attaching:
+            self._fs.detach()
+            self._was_attached = False
+
+    def _go_alone(self, order: Message, _: list[int]) -> None:
+        """Let changes return without the peer. With `unless_attached`, do nothing between an attach and `detach`.
+
+        That includes a stream that is lost already. Otherwise: 1. a resync attaches its stream, which is lost at once;
+        2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and says
+        `Done`; 4. the peer may be promoted without those changes.
+        """
+        with self._attaching:
+            if not (order.get("unless_attached") and self._was_attached):
+                self._fs.go_alone()
 
     def _freeze(self, _: Message, __: list[int]) -> None:
         self._find_names()
@@ -226,6 +248,7 @@ class Mounting:
             with self._attaching:
                 self._raise_if_ended()
                 self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
+                self._was_attached = True
 
         return resync.run(attach)
 

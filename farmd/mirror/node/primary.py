@@ -70,8 +70,6 @@ class PrimarySide:
         """A directory was uncovered, and programs may still work in the backing directory."""
         self._is_moved = False
         """The path of a directory does not lead to this node's copy."""
-        self._paired = False
-        """The data path sends every change to the peer."""
         self._gate = AckGate.CLOSED
         self._long_orders = LongOrders()
         self.is_stuck = False
@@ -132,13 +130,16 @@ class PrimarySide:
                 raise
 
     async def set_gate(self, gate: AckGate) -> None:
-        """Set whether writes may return without the peer. If a peer is attached, they wait for it even with ALONE."""
+        """Set whether writes may return without the peer.
+
+        Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
+        """
         self._gate = gate
         try:
             if gate is AckGate.CLOSED and self.is_stuck:
                 await self._end()
-            elif gate is AckGate.ALONE and self._child is not None and not self._paired:
-                await self._child.do("go-alone")
+            elif gate is AckGate.ALONE and self._child is not None:
+                await self._child.do("go-alone", unless_attached=True)
             elif gate is AckGate.CLOSED and self._mounted:
                 await self.detach()
                 await self._data_path().do("refuse")
@@ -149,8 +150,7 @@ class PrimarySide:
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
-        if self._child is not None:  # Also without `_paired`: a resync may have been cancelled while it attached.
-            self._paired = False
+        if self._child is not None:
             with contextlib.suppress(KernelError):
                 await self._child.do("detach")
 
@@ -333,14 +333,12 @@ class PrimarySide:
         ended = self._long_orders.begin("resync")
         try:
             await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
-            result = await ended
+            return await ended
         except asyncio.CancelledError:
             # The peer is gone. The data path's own connection might notice that only after many minutes.
             with contextlib.suppress(KernelError):
                 await child.do("end-resync")
             raise
-        self._paired = True
-        return result
 
     async def pace(self, rate_bytes_s: int) -> None:
         """Limit how fast a running resync from the log sends; 0: no limit."""
@@ -348,9 +346,7 @@ class PrimarySide:
 
     async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:
         """Send every change from now on to the peer at the other end of `sock`."""
-        child = self._data_path()
-        await child.do("attach", sock.fileno(), stream_id=token, epoch=epoch, **self._tls)
-        self._paired = True
+        await self._data_path().do("attach", sock.fileno(), stream_id=token, epoch=epoch, **self._tls)
 
     async def end_stream(self) -> None:
         """End the stream, while changes are frozen and the peer has all of them. The caller attaches a new one."""
@@ -383,7 +379,7 @@ class PrimarySide:
 
     async def _end(self) -> None:
         child, self._child = self._child, None
-        self._mounted = self._paired = False
+        self._mounted = False
         self._long_orders.end({"type": "resync-failed", "text": "the directory was unmounted"})
         if child is not None and self.is_stuck:
             child.abandon()
@@ -399,7 +395,6 @@ class PrimarySide:
             return
         match event["type"]:
             case "lost" if event.get("text") != _ENDED_HERE:
-                self._paired = False
                 self._peer.drop(event.get("text") or "the stream ended")
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
                 self._long_orders.end(event)

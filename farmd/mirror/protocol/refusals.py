@@ -184,7 +184,7 @@ def mend_the_disk(state: MirrorState) -> str:
 
 def handed_over(state: MirrorState) -> Refused:
     """The peer was told to take over and has not answered yet."""
-    if state.peer_hello is not None and state.peer_hello.claiming and not state.settings.by_operator:
+    if state.successor_awaits_arbiter:
         cause = f"{state.peer_name} was told to take over, and waits for the arbiter"
         return Refused("promote", cause, "See that the arbiter answers: until then neither node can be promoted.")
     return Refused(

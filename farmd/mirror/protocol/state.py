@@ -228,6 +228,12 @@ class MirrorState:
         return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)
 
     @property
+    def successor_awaits_arbiter(self) -> bool:
+        """This node has told the peer to take over, and the arbiter has not answered the peer's claim yet."""
+        is_claiming = self.peer_hello is not None and self.peer_hello.claiming
+        return self.handed_over and is_claiming and not self.settings.by_operator
+
+    @property
     def peer_name(self) -> str:
         """What people call the other node."""
         return f"node {self.settings.peer}"

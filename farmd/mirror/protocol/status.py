@@ -94,7 +94,7 @@ def _why(state: MirrorState) -> str:
     if state.phase is MirrorPhase.RESIGNING:
         return "this node is about to stop being primary: it waits for programs to leave, and syncs the disks"
     if state.phase is MirrorPhase.CLAIMING:
-        return "this node is about to become primary: it waits for the arbiter"
+        return "this node waits for the arbiter, and becomes primary as soon as the arbiter agrees"
     if state.phase is MirrorPhase.SECONDARY:
         return "in sync: this copy may be promoted"
     if state.phase is MirrorPhase.TARGET:
@@ -115,6 +115,11 @@ def _why(state: MirrorState) -> str:
     if state.is_restored:
         refusal = restored(state)
         return f"{refusal.cause}. {refusal.next_step}"
+    if state.successor_awaits_arbiter:
+        return (
+            f"nobody is primary; {peer} was told to take over, and becomes primary as soon as the arbiter agrees. "
+            f"If that takes long, see the status of {peer}"
+        )
     return f"nobody is primary; {_whom_to_promote(state)}"
 
 
