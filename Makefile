@@ -32,9 +32,9 @@ demo: setup
 	@$(BIN)/farmctl demo
 
 # Every file stays in one worker, so that its tests may share a farm.
-# One test installs the package on whole servers. The package can be built only with the locked versions (.ci/setup).
+# One test installs the package on whole servers.
 test: check
-	@[ -e .venv/.farmd-unlocked ] || packaging/build
+	@packaging/build
 	@$(BIN)/python -m farmd.lab.serverdisk
 	@$(call pytest,-n 3 --dist loadfile --no-loadscope-reorder)
 

@@ -16,10 +16,7 @@ from tests.servers.test_cover import begin_mirror
 
 pytestmark = pytest.mark.lab
 
-_UNLOCKED = Path(__file__).parents[2] / ".venv/.farmd-unlocked"
 
-
-@pytest.mark.skipif(_UNLOCKED.exists(), reason="the package cannot be built: the locked versions are not to be had")
 def test_a_mirror_starts_under_systemd_and_replicates(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
     for node in PAIR:
