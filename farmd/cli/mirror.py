@@ -246,6 +246,8 @@ def swap(session: Session, name: NameArgument, force: ForceOption = False) -> No
     client = _client(session)
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         cause = "the other node has not said that it is primary"
+        if trouble := client.mirror(name).data.get("trouble"):
+            cause += f" ({trouble})"
         raise TimedOut(f"swap of {name}", cause, f"See `farmctl mirror status {name}` there")
 
 

@@ -75,7 +75,7 @@ def test_a_swap_ends_by_itself_when_a_witness_that_died_after_the_check_is_back(
         nodes.kill_witness()
         checked.unlink()
 
-        with pytest.raises(Failed, match="has not said that it is primary"):
+        with pytest.raises(Failed, match=r"(?s)has not said that it is primary.*10\.93\.0\.1:7900"):
             swap.result()
         for node in nodes.nodes:
             status = node.status()
