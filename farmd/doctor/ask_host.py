@@ -6,11 +6,11 @@ from __future__ import annotations
 import json
 import os
 import platform
-from collections.abc import Iterable
 from pathlib import Path
 
 from farmd.base import sysctl
 from farmd.base.errors import KernelError
+from farmd.base.mounttable import MountTable
 from farmd.doctor.facts import HostFacts
 from farmd.filter.control import OBJECT
 from farmd.filter.kernel import capabilities, load
@@ -32,21 +32,16 @@ def ask(pin_dir: Path) -> HostFacts:
         capabilities=capabilities(),
         object_refusal=refusal,
         object_advice=advice,
-        bpffs_at=bpffs_of(pin_dir, _lines(Path("/proc/self/mountinfo"))),
+        bpffs_at=bpffs_of(pin_dir, MountTable()),
         clock_source=next(iter(_lines(_CLOCK)), None),
         realtime_refusal=realtime,
         memory_lock_refusal=memory,
     )
 
 
-def bpffs_of(folder: Path, mounts: Iterable[str]) -> str | None:
-    """The mount point of the bpffs that `folder` is on, by the lines of /proc/self/mountinfo; None if it is on none."""
-    points: dict[Path, str] = {}
-    for line in mounts:
-        words = line.split()
-        points[Path(words[4])] = words[words.index("-") + 1]  # a later mount covers an earlier one
-    point = next((place for place in (folder, *folder.parents) if place in points), None)
-    return str(point) if point is not None and points[point] == "bpf" else None
+def bpffs_of(folder: Path, mounts: MountTable) -> str | None:
+    """The mount point of the bpffs that `folder` is on; None if it is on none."""
+    return next((str(each.path) for each in mounts.way_to(folder)[-1:] if each.mount.kind == "bpf"), None)
 
 
 def _lines(path: Path) -> list[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
 from farmd.base.lack import may_be_gone
+from farmd.base.mounttable import MountTable
 
 _FOLDER = "farmd"
 _END_S = 5.0
@@ -21,11 +22,9 @@ _POLL_S = 0.005
 @cache
 def mount() -> Path:
     """Where cgroup v2 is mounted, also beside v1. Raises KernelError."""
-    with open("/proc/self/mounts") as mounts:
-        for line in mounts:
-            _, place, kind, *_ = line.split()
-            if kind == "cgroup2":
-                return Path(place)
+    for each in MountTable().entries:
+        if each.mount.kind == "cgroup2":
+            return each.path
     raise KernelError("cgroups", "cgroup v2 is not mounted", "Run `mount -t cgroup2 none /sys/fs/cgroup/unified`")
 
 

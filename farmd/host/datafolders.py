@@ -32,6 +32,7 @@ from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
 from farmd.base.handles import scoped
 from farmd.base.lack import may_be_gone
+from farmd.base.mounttable import MountTable
 from farmd.base.phrases import in_bytes
 from farmd.base.walk import names_below
 from farmd.host import command, systemd
@@ -161,9 +162,7 @@ def _is_new(folder: str, found: Iterable[str]) -> bool:
 
 def _is_elsewhere(folder: Path) -> bool:
     """Whether `folder` is on a network file system."""
-    mounts = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
-    kinds = {Path(place): kind for _, place, kind, *_ in mounts}
-    return next(kinds[one] for one in (folder, *folder.parents) if one in kinds) in _NETWORK
+    return any(each.mount.kind in _NETWORK for each in MountTable().way_to(folder)[-1:])
 
 
 def _processes(pid: int) -> list[int]:

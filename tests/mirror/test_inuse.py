@@ -28,6 +28,7 @@ def sh(words): assert os.system(words) == 0
 def stay(): print("holds", flush=True); time.sleep(300)
 def apart(flag, do): threading.Thread(target=lambda: (c.unshare(flag), do(), stay())).start(); time.sleep(300)
 def contain(source): c.unshare(0x20000); sh(f"mount --make-rprivate /; mount --bind '{source}' {other}")
+upper = f"upperdir={data}/sub,workdir={data}/work"
 def map_file(): fd = os.open(f"{data}/file", os.O_RDWR); c.mmap(None, 4096, 3, 1, fd, 0); os.close(fd)
 """
 _PROGRAMS = {
@@ -41,11 +42,17 @@ _PROGRAMS = {
     ),
     "a container's file": "contain(f'{data}/..'); os.open(f'{other}/my data/file', os.O_RDWR)",
     "a container's idle volume": "contain(f'{data}/sub')",
+    "a volume at a path that has the directory's in it": (
+        "os.makedirs(other + data); other = repr(other + data); contain(data)"
+    ),
+    "an overlay": "contain(other); sh(f\"mount -t overlay -o 'lowerdir=/etc,{upper}' x {other}\")",
 }
 _HARMLESS = {
     "a file that a link leads to": "os.open(f'{data}/other/file', os.O_RDWR | os.O_CREAT)",
     "a read-only volume": "contain(data); sh(f'mount -o remount,bind,ro {other}'); os.chdir(other)",
     "a mount of the folder above": "contain(f'{data}/..')",
+    "a service that systemd lets write there": "other = repr(data); contain(data)",
+    "a mount with a carriage return": "contain(other); sh(f'mkdir {other}/a\\rb; mount -t tmpfs x {other}/a\\rb')",
 }
 
 
@@ -186,3 +193,17 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
             one.wait_in_sync()
         one.ctl("swap")
         assert (nodes.two.data / "rows").read_text() == str(len(ways) - 1)
+
+
+@pytest.mark.parametrize("options", [(), ("--image", "32M")], ids=["files", "image"])
+def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tuple[str, ...]) -> None:
+    with TwoNodes("mro", *options) as nodes:
+        one = nodes.one
+        begin(nodes)
+        place = one.places["data"]
+        for how in ("remount,bind,ro", "remount,ro"):
+            run("mount", "-i", "-o", how, place)
+            one.wait("told of it", lambda status: status["role"] != "primary" and "read-only" in status["trouble"], 30)
+            one.ctl("promote")
+            (place / "rows").write_text(how)
+            one.wait_in_sync()

@@ -12,6 +12,7 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
+from farmd.base.mounttable import MountTable
 from farmd.config.farmconfig import FarmConfig
 from farmd.doctor import flood
 from farmd.doctor.ask_host import bpffs_of
@@ -123,19 +124,26 @@ MOUNTS = [
     "22 1 0:20 / / rw - ext4 /dev/vda rw",
     "30 22 0:25 / /sys/fs/bpf rw,relatime shared:9 - bpf bpf rw,mode=700",
     "31 22 0:26 / /var rw - tmpfs tmpfs rw",
+    "32 22 0:27 / /mnt/a\rb\x0bc rw - tmpfs  rw",  # Any user can make such a mount. Its source is empty.
 ]
+
+
+def table_of(lines: list[str], folder: Path) -> MountTable:
+    (folder / "mountinfo").write_text("".join(f"{line}\n" for line in lines))
+    return MountTable(folder)
 
 
 @pytest.mark.parametrize(
     ("folder", "expected"),
     [("/sys/fs/bpf/farmd", "/sys/fs/bpf"), ("/sys/fs/bpf", "/sys/fs/bpf"), ("/var/pins", None), ("/else", None)],
 )
-def test_the_bpffs_of_a_folder(folder: str, expected: str | None) -> None:
-    assert bpffs_of(Path(folder), MOUNTS) == expected
+def test_the_bpffs_of_a_folder(folder: str, expected: str | None, tmp_path: Path) -> None:
+    assert bpffs_of(Path(folder), table_of(MOUNTS, tmp_path)) == expected
 
 
-def test_a_later_mount_covers_an_earlier_one() -> None:
-    assert bpffs_of(Path("/sys/fs/bpf/farmd"), [*MOUNTS, "40 30 0:30 / /sys/fs/bpf rw - tmpfs tmpfs rw"]) is None
+def test_a_later_mount_covers_an_earlier_one(tmp_path: Path) -> None:
+    mounts = table_of([*MOUNTS, "40 30 0:30 / /sys/fs/bpf rw - tmpfs tmpfs rw"], tmp_path)
+    assert bpffs_of(Path("/sys/fs/bpf/farmd"), mounts) is None
 
 
 def test_the_holder_of_a_port_is_found_by_address_or_any() -> None:

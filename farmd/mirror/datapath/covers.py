@@ -28,6 +28,7 @@ from pathlib import Path
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.mounttable import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
@@ -44,7 +45,6 @@ from farmd.mirror.datapath.kernelmounts import (
     top,
     unmount_all,
 )
-from farmd.mirror.datapath.mounttable import Mount, MountEntry, MountTable
 
 SOURCE = "farmd-cover"
 """A mount with this source is a cover."""
@@ -233,6 +233,13 @@ def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
         with _explained(path):
             _hide(folder, path, _notice(config, folder))
     return found
+
+
+def remounted_read_only(config: MirrorConfig) -> list[Path]:
+    """The directories whose uppermost mount is read-only, though it is no cover."""
+    table = MountTable()
+    uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
+    return [each.path for each in uppermost if not each.is_writable and not _is_cover(each.mount)]
 
 
 def uncover(config: MirrorConfig, folder: Path) -> None:

@@ -20,10 +20,10 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
+from farmd.base.mounttable import MountTable
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import top
-from farmd.mirror.datapath.mounttable import MountTable
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.mirror.datapath.mounttable import DirectoryLocation, MountEntry, MountTable, unescaped
+from farmd.base.mounttable import DirectoryLocation, MountTable, lines_of, unescaped
 
 _MOST_NAMED = 10
 _AT_FDCWD, _DONT_SYNC, _STATX_BYTES, _DEVICE_AT = -100, 0x4000, 256, 136
@@ -52,16 +52,11 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
 
     found = _programs(processes, counts)
     tables = [("", table), *_other_tables(processes)]
-    for name, path in _held_by_kernel([each for _, each in tables]):
+    for name, path in _held_by_kernel(tables):
         if (below := inside(path)) is not None and os.path.lexists(real / below):
             found.append(name)
     if covered:
-        found += [
-            f"the mount at {entry.path}{whose}"
-            for whose, each in tables
-            for entry in each.entries
-            if _is_second_way(entry, directory, ignored) and _inside(entry.location(entry.path), home) is not None
-        ]
+        found += _second_ways(tables, directory, home, ignored)
     return list(dict.fromkeys(found))[:_MOST_NAMED]
 
 
@@ -73,7 +68,7 @@ def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str
     """
     table = MountTable()
     found = _programs(_processes(), lambda link: _device_of(link) == device and link.readlink().is_relative_to(below))
-    for name, path in _held_by_kernel([table]):
+    for name, path in _held_by_kernel([("", table)]):
         location = table.location(path)
         if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
             found.append(name)
@@ -169,20 +164,27 @@ def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
 # ---- the kernel ----
 
 
-def _held_by_kernel(tables: list[MountTable]) -> Iterator[tuple[str, Path]]:
+def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path]]:
     """What writes to files or folders although no program has them open: a name for people, and the path."""
     for file in Path("/sys/block").glob("loop*/loop/backing_file"):
         with suppress(OSError):  # it was detached meanwhile
             path = Path(os.fsdecode(file.read_bytes().removesuffix(b"\n")))
             yield f"the loop device /dev/{file.parts[3]} on {path}", path
     with suppress(FileNotFoundError):  # a kernel without swap
-        for line in Path("/proc/swaps").read_bytes().splitlines()[1:]:
-            path = unescaped(line.split()[0])
+        for line in lines_of(Path("/proc/swaps"))[1:]:
+            path = unescaped(line.partition(b" ")[0])
             yield f"the swap file {path}", path
-    for entry in (entry for table in tables for entry in table.entries if entry.mount.kind == "overlay"):
-        for key, _, value in (option.partition("=") for option in entry.options):
+    # Each namespace may have a copy of an overlay. The earliest table is written last, so its name for it stays.
+    overlays = {
+        entry.mount.device: (f"the overlay at {entry.path}{whose}", entry.options)
+        for whose, table in reversed(tables)
+        for entry in table.entries
+        if entry.mount.kind == "overlay"
+    }
+    for name, options in overlays.values():
+        for key, _, value in (option.partition("=") for option in options):
             if key == "upperdir":
-                yield f"the overlay at {entry.path}", unescaped(os.fsencode(value))
+                yield name, unescaped(os.fsencode(value))
 
 
 def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
@@ -195,12 +197,24 @@ def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
                 seen.add(namespace)
 
 
-def _is_second_way(entry: MountEntry, directory: Path, ignored: str) -> bool:
-    """Whether programs can write through this mount, and it is not the directory's own mount or the agent's.
+def _second_ways(
+    tables: list[tuple[str, MountTable]], directory: Path, home: DirectoryLocation | None, ignored: str
+) -> Iterator[str]:
+    """Names of the writable mounts that show the directory, or something in it, at another place.
 
-    Other namespaces have copies of those two, sometimes below a folder such as /host.
+    `tables`: this process's first. `home`: where the backing directory is.
+
+    A mount on the directory itself, or on a folder in it, is at no other place. Its path cannot tell that: a container
+    may see the directory below /host, and may have a volume at the directory's own path.
     """
-    return entry.is_writable and not _passes(entry.path, str(directory)) and not _passes(entry.path, ignored)
+    own = tables[0][1]
+    below_own = {own.location_below(each) for each in own.entries if each.path.is_relative_to(directory)} - {None}
+    for whose, table in tables:
+        for entry in table.entries:
+            if entry.is_writable and _inside(entry.location(entry.path), home) is not None:
+                below = table.location_below(entry)
+                if below not in below_own and _inside(below, home) is None and not _passes(entry.path, ignored):
+                    yield f"the mount at {entry.path}{whose}"
 
 
 def _passes(path: Path, names: str) -> bool:

@@ -23,7 +23,7 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.base.handles import scoped
-from farmd.mirror.datapath.mounttable import Mount, MountTable
+from farmd.base.mounttable import Mount, MountTable
 
 FILE_SYSTEM = "fuse.farmd-mirror"
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8

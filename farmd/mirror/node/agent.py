@@ -268,6 +268,10 @@ class Agent:
                         self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.
                 self.post(on.DiskFailed(cause))
+            else:
+                with contextlib.suppress(OSError):  # as for a lack of descriptors: the next look tells
+                    for path in covers.remounted_read_only(self.config)[:1]:
+                        self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
     async def _sync_received(self) -> None:
         """Sync what this node received before its promotion. The activity log must cover it until then."""

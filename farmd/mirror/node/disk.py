@@ -14,11 +14,11 @@ from pathlib import Path
 from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import FarmError, Refused
+from farmd.base.mounttable import MountTable
 from farmd.base.slots import reserve
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.mounttable import MountTable
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 

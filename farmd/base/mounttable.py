@@ -53,7 +53,7 @@ class MountTable:
     """The mounts of a process at one moment. `entries` has the latest mount last."""
 
     def __init__(self, process: Path = Path("/proc/self")) -> None:
-        self.entries = [_entry(line.split()) for line in (process / "mountinfo").read_bytes().splitlines()]
+        self.entries = [_entry(line.split(b" ")) for line in lines_of(process / "mountinfo")]
         self._by_number = {each.number: each for each in self.entries}
 
     def way_to(self, path: Path) -> list[MountEntry]:
@@ -103,6 +103,11 @@ class MountTable:
         return next((each.path for each in way if each not in carriers), None)
 
 
+def lines_of(table: Path) -> list[bytes]:
+    """The lines of a table in /proc. `splitlines` would also split at a carriage return in a path."""
+    return table.read_bytes().split(b"\n")[:-1]
+
+
 def unescaped(word: bytes) -> Path:
     """A path from one of the kernel's tables, which write blanks and backslashes as octal numbers."""
     return Path(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)))
@@ -110,7 +115,7 @@ def unescaped(word: bytes) -> Path:
 
 def _entry(fields: list[bytes]) -> MountEntry:
     root, path = map(unescaped, fields[3:5])
-    kind, source = fields[fields.index(b"-") + 1 :][:2]
+    kind, source = fields[fields.index(b"-", 6) + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
     options = os.fsdecode(fields[-1]).split(",")
     return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, fields[5].startswith(b"rw"))
