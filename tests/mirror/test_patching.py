@@ -122,9 +122,9 @@ def frames_at(path: str) -> list[tuple[Op, Meta, bytes]]:
         (Op.SPECIAL, at(path, mode=link, rdev=0, to=hexed("/etc")), b""),
         (Op.SPECIAL, at(path, mode=fifo, rdev=0), b""),
         (Op.SPECIAL, at(path, mode=device, rdev=os.makedev(1, 1)), b""),
-        (Op.SMALL, at(path), b"bad"),
-        (Op.NAMES, at(path, names=[hexed("good")]), b""),
-        (Op.NAMES, at("good", names=[hexed(path)]), b""),
+        (Op.INLINE, at(path), b"bad"),
+        (Op.ALL_LINKS, at(path, names=[hexed("good")]), b""),
+        (Op.ALL_LINKS, at("good", names=[hexed(path)]), b""),
         (Op.LINK, at(path, to=hexed("good")), b""),
         (Op.LINK, at("stolen", to=hexed(path)), b""),
         (Op.ASK, at(path, r=[[0, 65536]]), b""),
@@ -142,7 +142,7 @@ def test_no_frame_leads_out_of_the_directory(target: Target, path: str) -> None:
             continue  # the directory itself
         error = target.take(frame)
         lacking = bool(target.answers and target.answers[-1].get("missing"))
-        gone = frame[0] in (Op.REMOVE, Op.ASK, Op.FILE, Op.META, Op.NAMES, Op.LINK) and not error
+        gone = frame[0] in (Op.REMOVE, Op.ASK, Op.FILE, Op.META, Op.ALL_LINKS, Op.LINK) and not error
         assert error or lacking or gone, frame
         assert not (target.inside / "stolen").exists()
         assert (target.inside / "good").read_text() == "good"
@@ -163,13 +163,16 @@ def test_a_link_that_the_failback_itself_makes_is_not_followed_either(target: Ta
     link = stat.S_IFLNK | 0o777
     outside = str(target.victim.parent)
     target.take(
-        (Op.SPECIAL, at("new", mode=link, rdev=0, to=hexed(outside)), b""), (Op.SMALL, at("new/victim"), b"bad")
+        (Op.SPECIAL, at("new", mode=link, rdev=0, to=hexed(outside)), b""), (Op.INLINE, at("new/victim"), b"bad")
     )
     assert target.answers[-1]["missing"] == [hexed("new")]
     assert os.readlink(target.inside / "new") == outside
     # A folder that is looked at, becomes a link, and is named again: what was open before is not what is there now.
-    frames = [(Op.SMALL, at("folder/a"), b"abc"), (Op.SPECIAL, at("folder", mode=link, rdev=0, to=hexed(outside)), b"")]
-    target.take(*frames, (Op.SMALL, at("folder/victim"), b"bad"))
+    frames = [
+        (Op.INLINE, at("folder/a"), b"abc"),
+        (Op.SPECIAL, at("folder", mode=link, rdev=0, to=hexed(outside)), b""),
+    ]
+    target.take(*frames, (Op.INLINE, at("folder/victim"), b"bad"))
     assert target.answers[-1]["missing"] == [hexed("folder")]
     assert not (target.inside / "folder/a").exists()
 
@@ -196,23 +199,23 @@ def test_what_is_excluded_is_neither_written_nor_removed(tmp_path: Path) -> None
 
 DEEP = b'{"p":' + b"[" * 100_000 + b"]" * 100_000 + b"}"
 WRONG: list[tuple[Op, Meta, bytes]] = [
-    (Op.SMALL, {}, b""),
-    (Op.SMALL, {"p": 7}, b""),
-    (Op.SMALL, {"p": "zz"}, b""),
-    (Op.SMALL, {"p": ["67"]}, b""),
-    (Op.SMALL, at("x", a=[]), b"x"),
-    (Op.SMALL, at("x", a={"m": 0, "u": 2**70, "g": 0, "t": 0}), b"x"),
-    (Op.SMALL, at("x", a=PLAIN | {"t": "now"}), b"x"),
-    (Op.SMALL, at("x", a=PLAIN | {"x": [1]}), b"x"),
-    (Op.SMALL, at("x", a=PLAIN | {"x": {hexed("user.a"): 5}}), b"x"),
-    (Op.SMALL, at("n" * 300), b"x"),
+    (Op.INLINE, {}, b""),
+    (Op.INLINE, {"p": 7}, b""),
+    (Op.INLINE, {"p": "zz"}, b""),
+    (Op.INLINE, {"p": ["67"]}, b""),
+    (Op.INLINE, at("x", a=[]), b"x"),
+    (Op.INLINE, at("x", a={"m": 0, "u": 2**70, "g": 0, "t": 0}), b"x"),
+    (Op.INLINE, at("x", a=PLAIN | {"t": "now"}), b"x"),
+    (Op.INLINE, at("x", a=PLAIN | {"x": [1]}), b"x"),
+    (Op.INLINE, at("x", a=PLAIN | {"x": {hexed("user.a"): 5}}), b"x"),
+    (Op.INLINE, at("n" * 300), b"x"),
     (Op.SPECIAL, at("x", mode=2**40, rdev=0), b""),
     (Op.SPECIAL, at("x", mode=stat.S_IFDIR | 0o777, rdev=0), b""),
     (Op.SPECIAL, at("x", mode=stat.S_IFLNK | 0o777, rdev=0, to=""), b""),
     (Op.FOLDER, at("folder", names=5), b""),
     (Op.FOLDER, at("folder", names=["zz"]), b""),
-    (Op.NAMES, at("good", names=5), b""),
-    (Op.NAMES, at("good", names=["zz"]), b""),
+    (Op.ALL_LINKS, at("good", names=5), b""),
+    (Op.ALL_LINKS, at("good", names=["zz"]), b""),
     (Op.ASK, at("good", r=[[0, 2**62]]), b""),
     (Op.ASK, at("good", r=[[-1, 65536]]), b""),
     (Op.ASK, at("good", r=[[0, -(2**50)], [0, 2**50]]), b""),
@@ -263,7 +266,7 @@ def test_what_it_may_do_it_does(target: Target) -> None:
     """The control: the same frames with paths of the directory."""
     error = target.take(
         (Op.FOLDER, at("", names=[hexed("good"), hexed("folder")]), b""),
-        (Op.SMALL, at("folder/new"), b"new"),
+        (Op.INLINE, at("folder/new"), b"new"),
         (Op.FILE, at("good"), b""),
         (Op.DATA, {"o": 0}, b"bad"),
         (Op.END, {}, b""),
@@ -293,7 +296,7 @@ told = {}
 for path in json.loads(sys.argv[3]):
     target = logtarget.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]))
     try:
-        target._write_small({"p": path.encode().hex(), "n": 1, "a": json.loads(sys.argv[5])}, b"taken")
+        target._write_inline({"p": path.encode().hex(), "n": 1, "a": json.loads(sys.argv[5])}, b"taken")
         told[path] = "done"
     except OSError as error:
         told[path] = errno.errorcode[error.errno]

@@ -75,6 +75,8 @@ class SetGate:
     """From now on this gate says what an operation needs before it returns.
 
     CLOSED also ends the stream of changes to the peer. The control connection may stay open.
+    Once a resync has attached its stream, the agent holds ALONE back until it has handled the peer's loss: see
+    `Mounting._go_alone`.
     """
 
     gate: AckGate

@@ -229,7 +229,7 @@ class MirrorCore:
         state.session = state.last_session = session
         state.peer_hello = state.sent_hello = None
         state.peer_due_ns = now_ns + state.settings.answer_ns
-        state.greet()
+        state.send_hello_if_changed()
 
     def _on_lost(self, now_ns: int) -> None:
         state = self._state
@@ -350,7 +350,7 @@ class MirrorCore:
         if state.phase is not MirrorPhase.STOPPED:
             resigning.resign_if_due(state, now_ns)
         if state.phase not in {MirrorPhase.STARTING, MirrorPhase.STOPPED}:
-            state.greet()
+            state.send_hello_if_changed()
         elif state.phase is MirrorPhase.STOPPED and state.out and state.session is not None:
             state.out.append(Disconnect(state.session, "this node stops"))
             state.session = None

@@ -47,7 +47,7 @@ class Hello:
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
     tally: int | None = None
-    """See `tally`. None: the node runs a release that keeps no tally."""
+    """See `tally`. None: the node runs a release from before commit 78e2d287, which keeps no tally."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The texts of refused orders: what was ordered, why it is refused and what would be lost, and the next step."""
+"""The texts of refused orders: what was ordered, why it is refused and what would be lost, and the next step.
+
+Some next steps seem to break off. `Refused` completes them: it appends `: --accept WORD`, from its fourth argument.
+"""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.persist(tally=theirs.tally)
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED
-    state.greet()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary
+    state.send_hello_if_changed()  # before `BecomeTarget`: the peer obeys only a node that it knows to be primary
     state.peer_due_ns = now_ns + state.settings.answer_ns
     state.send(BecomeTarget(record.generation, plan, base))
     text = f"bringing {state.peer_name} up to date"

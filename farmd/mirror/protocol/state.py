@@ -45,9 +45,9 @@ class MirrorSettings:
     claim_retry_ns: int = _S // 2
     """If the arbiter has not answered for this long, the node asks again."""
     answer_ns: int = 10 * _S
-    """The node disconnects the peer if an expected message has not come after this time."""
+    """The node disconnects the peer if an expected message has not come after this time: twice `peer_timeout_s`."""
     step_down_ns: int = 30 * _S
-    """If I/O is suspended for this long, the primary steps down, and the suspended operations fail."""
+    """If I/O is suspended for this long (`hold_s`), the primary steps down, and the suspended operations fail."""
     wall_offset_ns: int = 0
     """CLOCK_REALTIME minus CLOCK_BOOTTIME, for the dates in the history. Only people read them."""
     by_operator: bool = False
@@ -293,7 +293,7 @@ class MirrorState:
         self.last_flush += 1
         self.out.append(Flush(self.last_flush))
 
-    def greet(self) -> None:
+    def send_hello_if_changed(self) -> None:
         """Send the peer a new `Hello` if anything in it has changed."""
         hello = self.hello()
         if self.session is not None and hello != self.sent_hello:

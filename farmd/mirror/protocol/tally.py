@@ -40,7 +40,7 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 def _raise(state: MirrorState) -> None:
     """When the peer has this node's tally: add one, or at the goal let the log forget. Until then do nothing.
 
-    If the peer's release keeps no tally, the log may forget at once.
+    If the peer's release keeps no tally (before commit 78e2d287), the log may forget at once.
     """
     mine, theirs = state.record.tally, state.peer_hello
     if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:

@@ -67,7 +67,7 @@ class FileSender:
             data = b""  # A read ends early before a bad block. Only the next read reports the error.
             while len(data) < INLINE_BYTES and (more := os.pread(readable, INLINE_BYTES - len(data), len(data))):
                 data += more
-        self._link.send(Op.SMALL, {"p": path.hex(), "n": st.st_nlink, "a": attributes.read(fd, st)}, data)
+        self._link.send(Op.INLINE, {"p": path.hex(), "n": st.st_nlink, "a": attributes.read(fd, st)}, data)
         self.sent.add(path)
         self._count(len(data))
 

@@ -51,8 +51,8 @@ class Op(IntEnum):
     """This path is a directory. `names`, if given: all names in it. `expected`: the target must have it."""
     SPECIAL = 4
     """A symlink, FIFO, socket or device."""
-    SMALL = 5
-    """A regular file with these contents."""
+    INLINE = 5
+    """A regular file of at most `INLINE_BYTES`, with its contents."""
     LINK = 6
     """This path is another name of the file `to`."""
     ASK = 7
@@ -76,7 +76,7 @@ class Op(IntEnum):
     """Target: the answer to ASK or CONFIRM. From the primary: the resync is over."""
     FAILED = 15
     """Target: it cannot go on; `text` says why."""
-    NAMES = 16
+    ALL_LINKS = 16
     """All names of the file at this path, sent before its contents.
 
     If the target's file has further names, the target unlinks this path and makes a new file.

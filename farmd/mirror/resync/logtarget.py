@@ -36,7 +36,7 @@ _MOST_MISSING = 100
 """One answer names at most this many files that the target lacks."""
 _MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
 _MOST_PATH_CHARS = 200
-_NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.SMALL, Op.LINK})
+_NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.INLINE, Op.LINK})
 """Frames that make a name. If the target lacks the name's directory, it skips the frame and reports the directory."""
 
 
@@ -57,8 +57,8 @@ class LogResyncTarget:
             Op.REMOVE: self._remove_path,
             Op.FOLDER: self._make_folder,
             Op.SPECIAL: self._make_special,
-            Op.SMALL: self._write_small,
-            Op.NAMES: self._check_names,
+            Op.INLINE: self._write_inline,
+            Op.ALL_LINKS: self._check_names,
             Op.LINK: self._hard_link,
             Op.ASK: self._send_digests,
             Op.FILE: self._begin_file,
@@ -179,7 +179,7 @@ class LogResyncTarget:
 
     # ---- files ----
 
-    def _write_small(self, meta: Meta, data: bytes) -> None:
+    def _write_inline(self, meta: Meta, data: bytes) -> None:
         with handles.scoped(self._open_or_make(self._path(meta["p"]), meta["n"])) as fd:
             if os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
                 write_all(fd, data, 0)

@@ -5,7 +5,7 @@ A few times a second the controller is told how long changes and syncs of applic
 While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth; it doubles if no
 application writes. Otherwise the rate falls: the slower the applications are, the further it falls. The controller
 then skips a sample, because data queued at the old rate still delays applications. The rate stays between floor and
-ceiling, so a resync always ends.
+ceiling, so a resync never stands still. It may still not end if applications write faster than it sends.
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
 the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
@@ -46,7 +46,7 @@ class Pace:
     ceiling_bytes_s: int = 0
     """0: as fast as the link and the disks allow."""
     floor_bytes_s: int = 4 << 20
-    """The lowest rate, however busy applications are, so that a resync ends. Only a lower ceiling overrides it."""
+    """The lowest rate, however busy applications are, so that a resync goes on. Only a lower ceiling overrides it."""
     slowdown: float = 2.0
     """How many times as long as usual changes and syncs of applications may take during a resync."""
 

@@ -267,7 +267,7 @@ class RoundSender:
             # Prefer a name that has not changed: the target should have most of the file's contents there already.
             first = min(paths & kept or paths - self._changed or paths)
             self._done |= paths
-            self._link.send(Op.NAMES, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
+            self._link.send(Op.ALL_LINKS, {"p": first.hex(), "names": [path.hex() for path in sorted(paths)]})
             if not self._send_first_name(first):
                 self.left.paths |= paths
                 continue

@@ -29,7 +29,7 @@ class ResyncStep(StrEnum):
 
     RECEIVE_BITMAP = "receive what the target's own log names"
     """The target may have been a primary that crashed while it wrote. Its copy may differ there, too."""
-    FIND_NAMES = "search all directories for names of files that are not known"
+    FIND_NAMES = "search all directories, if a file has names that are not known; log the paths left to do"
     TAKE = "take what the log names, at a moment between two changes"
     SEND = "send what was taken, and what the round before has left"
     AWAIT_APPLIED = "wait until the target has applied it"
