@@ -13,48 +13,41 @@ import random
 import ssl
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import replace_file
-from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of, writing
+from farmd.base.errors import FarmError, writing
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
-from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_reached, check_roll, install, parse_here
+from farmd.daemon.changeround import NEWEST, AskServer, ChangeRound
+from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
 from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
-from farmd.model.nodes import NodeId
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.changelock import LOCK_NS, ChangeLock, check_confirmed, check_taken, has_majority, overtaken
+from farmd.revisions.changelock import ChangeLock, check_confirmed, check_taken, overtaken
 from farmd.revisions.files import ClusterFiles, shared
 from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
 
-LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
-"""What servers ask each other."""
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""
 _SOON_S = 0.1
 _REKEYING_NS = 25_000_000_000
 """How long servers may have different keys while new keys spread. A server that was stalled needs seconds to ask."""
-_TRIES, _RETRY_S = 10, 1.0
 _OTHER_ADDRESS = 64
 """OpenSSL's error code for a certificate that has the right authority but names another address."""
-_AWAY = (PeerError, DaemonUnreachable, TimedOut)
-
-AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
-"""POSTs to another server's API and returns the answer's data. Raises FarmError; one of `_AWAY` if it is away."""
 
 MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 """Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
@@ -89,7 +82,10 @@ class ConfigurationKeeper:
         """
         self.farm_toml = farm_toml
         self.archive = RevisionArchive(state_dir)
-        self._state_dir, self._tell, self._reload, self._examine = state_dir, tell, reload, examine
+        self._state_dir = state_dir
+        self._tell = tell
+        self._reload = reload
+        self._examine = examine
         self.ask = ask
         self.heard: HeardNodes | None = None
         self._lock = ChangeLock()
@@ -148,7 +144,8 @@ class ConfigurationKeeper:
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
-            old, basis = await asyncio.to_thread(self.newest), await asyncio.to_thread(self.basis)
+            old = await asyncio.to_thread(self.newest)
+            basis = await asyncio.to_thread(self.basis)
             if not is_verdict:
                 check_confirmed(old)
             # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
@@ -159,40 +156,22 @@ class ConfigurationKeeper:
                 return Changed(old, old, ())
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
-            after = await asyncio.to_thread(self._check, files)
-            before = await asyncio.to_thread(parse_here, basis.files, self.farm_toml)
-            check_change(before, after)
-            await try_store(before, after, files)
-            # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
-            asked = [one for one in before.members if one.id in {member.id for member in after.members}]
-            if not alone:
-                check_members(before, after)
-                await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
+            before, after = await self._check_step(basis.files, files, alone=alone)
+            servers = ChangeRound(self.ask, self._lock, new, before, after, alone=alone)
             try:
-                agreed = await self._get_majority(asked, before, after.me.id, old, new, alone)
+                agreed = await servers.get_majority(old, self.heard)
                 if not (alone or is_join):
                     await check_agreed(before, after, agreed, self.heard)
                 check_content(after, agreed, content)
-                others = [member for member in asked if member.id in agreed and member.id != after.me.id]
-                failed = await asyncio.gather(*(self._give(member, new, content.on(member)) for member in others))
-                took = {member.id for member, why in zip(others, failed, strict=True) if not why}
-                if took or alone or has_majority(before.voters, {after.me.id}):  # What another server has will spread.
-                    try:
-                        await asyncio.to_thread(self._take, new, content.on(after.me))
-                        took.add(after.me.id)
-                    except FarmError as error:
-                        if not took:
-                            raise
-                        failed.append(f"on {after.me.name} {error.cause}")
+                await servers.spread(agreed, content, self._take)
             except FarmError:
-                await self._release_locks(asked, new)
+                await servers.release_locks()
                 raise
-            await self._release_locks([member for member in asked if member.id not in took], new)
-        if after.me.id in took:
+            await servers.release_locks()
+        if after.me.id in servers.took:
             self._reload()
-        failures = [why for why in failed if why]
-        check_taken(before.voters, took, new, alone, failures)
-        return Changed(old, new, [member.name for member in after.members if member.id not in took], failures)
+        check_taken(before.voters, servers.took, new, alone, servers.failures)
+        return Changed(old, new, [one.name for one in after.members if one.id not in servers.took], servers.failures)
 
     # -- what other servers ask -----------------------------------------------------------------------------------
 
@@ -290,7 +269,8 @@ class ConfigurationKeeper:
                         if boot_ns() - self._strange_ns >= _REKEYING_NS:
                             self.exclusion = f"{member.name} has other keys than this server"
                 raise
-            self.exclusion, self._strange_ns = "", 0
+            self.exclusion = ""
+            self._strange_ns = 0
             del self.misnamed[member.name]
             self.behind.pop(member, None)
             if why := answer.get("why_unfit"):
@@ -314,66 +294,16 @@ class ConfigurationKeeper:
 
     # -- how it is done -------------------------------------------------------------------------------------------
 
-    async def _get_majority(
-        self, asked: Sequence[Member], before: FarmConfig, me: NodeId, old: Revision, new: Revision, alone: bool
-    ) -> set[NodeId]:
-        until_ns = boot_ns() + LOCK_NS * 2 // 3  # Soon after that, the first locks run out.
-        agreed = await self._get_locks(asked, me, old, new)
-        for _ in range(0 if alone else _TRIES):
-            if has_majority(before.voters, agreed) or boot_ns() > until_ns:
-                break
-            await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
-            agreed |= await self._get_locks([one for one in asked if one.id not in agreed], me, old, new)
+    async def _check_step(self, old: ClusterFiles, new: ClusterFiles, *, alone: bool) -> tuple[FarmConfig, FarmConfig]:
+        """Check a change on this server, before other servers are asked. Returns the configuration before and after."""
+        after = await asyncio.to_thread(self._check, new)
+        before = await asyncio.to_thread(parse_here, old, self.farm_toml)
+        check_change(before, after)
+        await try_store(before, after, new)
         if not alone:
-            await check_reached(before, asked, agreed, self.heard)
-        return agreed
-
-    async def _get_locks(self, members: Sequence[Member], me: NodeId, old: Revision, new: Revision) -> set[NodeId]:
-        """Get the lock from `members`, and return the servers that granted it.
-
-        Servers are asked in the order of their ids until one grants it, then the rest at once. So of two simultaneous
-        changes, one wins.
-        """
-        agreed: set[NodeId] = set()
-        question = {"revision": new.pack(), "based_on": list(old.rank), "ends": False}
-
-        async def ask(member: Member) -> None:
-            with suppress(*_AWAY):
-                if member.id == me:
-                    self._lock.grant(old, new, old.rank, boot_ns())
-                else:
-                    await self._ask_for_lock(member, question)
-                agreed.add(member.id)
-
-        waiting = sorted(members, key=lambda member: member.id)
-        while waiting and not agreed:
-            await ask(waiting.pop(0))
-        for answer in await asyncio.gather(*map(ask, waiting), return_exceptions=True):
-            if isinstance(answer, BaseException):
-                raise answer
-        return agreed
-
-    async def _ask_for_lock(self, member: Member, question: Mapping[str, Any]) -> None:
-        try:
-            await self.ask(member, LOCK, question)
-        except _AWAY:
-            raise
-        except FarmError as error:  # Add the server's name, so that people know where to fix it.
-            raise error_of(error.code, f"{member.name}: {error.subject}", error.cause, error.next_step) from error
-
-    async def _release_locks(self, members: Sequence[Member], new: Revision) -> None:
-        """Release the lock on all `members`: a silent server may have granted it. A lock not released runs out."""
-        self._lock.release(new.rank)
-        question = {"revision": new.pack(), "based_on": list(new.rank), "ends": True}
-        await asyncio.gather(*(self.ask(member, LOCK, question) for member in members), return_exceptions=True)
-
-    async def _give(self, member: Member, new: Revision, begins: str) -> str:
-        """Why `member` has not taken `new`; "" if it has."""
-        try:
-            await self.ask(member, TAKE, {"revision": new.pack()} | ({"first": begins} if begins else {}))
-        except FarmError as error:
-            return f"{member.name} went away" if isinstance(error, _AWAY) else f"on {member.name} {error.cause}"
-        return ""
+            check_members(before, after)
+            await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
+        return before, after
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
         """Raises a FarmError if this server could not use `files`.

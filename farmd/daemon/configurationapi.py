@@ -21,7 +21,8 @@ from farmd.config.farmconfig import FarmConfig, given_up
 from farmd.config.storeplace import part_of
 from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
-from farmd.daemon.configuration import LOCK, NEWEST, TAKE, ConfigurationKeeper
+from farmd.daemon.changeround import LOCK, NEWEST, TAKE
+from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
 from farmd.daemon.inforce import check_key, check_node_table, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent

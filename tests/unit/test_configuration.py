@@ -30,7 +30,8 @@ from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.apirequest import Body
-from farmd.daemon.configuration import LOCK, NEWEST, TAKE, AskServer, ConfigurationKeeper
+from farmd.daemon.changeround import LOCK, NEWEST, TAKE, AskServer
+from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.filechanges import back_to
 from farmd.daemon.mirrorcontent import MirrorContent
@@ -150,7 +151,7 @@ def api_of(keeper: ConfigurationKeeper) -> ConfigurationApi:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
+    monkeypatch.setattr("farmd.daemon.changeround._RETRY_S", 0.001)
 
 
 @pytest.fixture

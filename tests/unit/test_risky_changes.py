@@ -113,7 +113,7 @@ def test_five_voters_can_spare_one_that_is_away_and_one_that_gets_a_new_engine(t
 
 @pytest.mark.parametrize("new", ["", members(3).removeprefix(members(2)).replace("= 2", "= 7")], ids=["gone", "number"])
 def test_a_server_that_was_not_asked_is_not_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new: str) -> None:
-    monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
+    monkeypatch.setattr("farmd.daemon.changeround._RETRY_S", 0.001)
     with pytest.raises(Refused, match=r"without node1, no majority .* \(node2\) has no vote .* Bring node1 back"):
         edit(without_node1(tmp_path), members(3).removeprefix(members(2)), new)
 
@@ -124,8 +124,8 @@ def test_nobody_asks_for_locks_until_the_first_ones_have_run_out(
     cluster = started(tmp_path)
     slow = AsyncMock(side_effect=PeerError("a server", "it is silent", "Wait"))
     cluster.keepers["node0"].ask = slow
-    monkeypatch.setattr("farmd.daemon.configuration._RETRY_S", 0.001)
-    monkeypatch.setattr("farmd.daemon.configuration.boot_ns", lambda: slow.call_count * 3 * 10**9)
+    monkeypatch.setattr("farmd.daemon.changeround._RETRY_S", 0.001)
+    monkeypatch.setattr("farmd.daemon.changeround.boot_ns", lambda: slow.call_count * 3 * 10**9)
     with pytest.raises(Refused, match="only 1 of 3 voters"):
         edit(cluster, *WITNESS)
     assert sum(not call.args[2]["ends"] for call in slow.call_args_list) * 3 * 10**9 < LOCK_NS
