@@ -246,7 +246,8 @@ class DaemonBackend(ServerBackend):
     def _facts(self) -> LocalFacts:
         current, newest = self._configs.current.id, self._configs.newest.id
         problems = (*disk_problems(self._config.state_dir), *self._problems, *self.departure.problems())
-        return LocalFacts(self._filters(), problems, current, newest, self._daemon.is_applied)
+        is_undo_stuck = self._configs.is_undo_stuck(boot_ns())
+        return LocalFacts(self._filters(), problems, current, newest, self._daemon.is_applied, is_undo_stuck)
 
     def _filters(self) -> tuple[FilterData, ...]:
         if self._filter is None:

@@ -43,7 +43,8 @@ from farmd.revisions.revision import Revision, RevisionRank, later, revision_zer
 
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""
-_SOON_S = 0.1
+_OVERDUE_S = 1.0
+"""Seconds between tries of an undo that is due and has failed."""
 _REKEYING_NS = 25_000_000_000
 """How long servers may have different keys while new keys spread. A server that was stalled needs seconds to ask."""
 _OTHER_ADDRESS = 64
@@ -216,7 +217,9 @@ class ConfigurationKeeper:
         await self.catch_up(others, is_in_force=is_in_force)
         while True:
             left_s = await asyncio.to_thread(self.confirm_left_s)
-            await asyncio.sleep(_ASK_S if left_s is None else min(_ASK_S, max(left_s, _SOON_S)))
+            if left_s is not None and left_s <= 0:
+                left_s = _OVERDUE_S
+            await asyncio.sleep(_ASK_S if left_s is None else min(_ASK_S, left_s))
             with suppress(FarmError):  # The disk may have been full when the newest revision came.
                 await self._finish()
             if others:
@@ -244,8 +247,12 @@ class ConfigurationKeeper:
             return
         newest = self.newest()
         if before := self.archive.before(newest):  # If this server missed that one, another server goes back to it.
-            with suppress(FarmError):
-                await self.take(newest.taken_back(before))
+            undo = newest.taken_back(before)
+            try:
+                await self.take(undo)
+            except FarmError as error:
+                if self.newest().rank <= undo.rank:  # Otherwise a confirmation has come at the last moment.
+                    self._note_unfit(undo, error.cause, f"this server cannot undo revision {newest.number}: {error}")
 
     def confirm_left_s(self) -> float | None:
         """How long the newest revision still waits for `farmctl confirm`; None if it does not."""
@@ -286,11 +293,14 @@ class ConfigurationKeeper:
             is_member = farmtext.has_member(new.files.farm_toml, me)
             if not is_member:
                 self.exclusion = f"revision {new.number} of the configuration has no member {me}"
-            unfit = new.rank, error.cause if is_member else ""
-            if self.unfit != unfit:  # Log it once, though it is fetched again and again.
-                self.unfit = unfit
-                text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
-                self._tell("configuration.rejected", text)
+            text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
+            self._note_unfit(new, error.cause if is_member else "", text)
+
+    def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:
+        """Set `unfit`. The event is told once, though this server tries the revision again and again."""
+        if self.unfit != (revision.rank, why):
+            self.unfit = revision.rank, why
+            self._tell("configuration.rejected", event_text)
 
     # -- how it is done -------------------------------------------------------------------------------------------
 

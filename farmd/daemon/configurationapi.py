@@ -49,6 +49,8 @@ _OF_MODULE = ("module_toml", "package", "macros")
 _CONTENT = ("data_of", "data_on")
 """A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
 _LONGEST_CONFIRM_S = 24 * 3600
+_UNDO_S = 5
+"""A server that is well undoes a change within so many seconds."""
 
 
 async def _no_view() -> None:
@@ -119,12 +121,8 @@ class ConfigurationApi(Part):
         if self._former:
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
             problems.append(ProblemData(severity="warning", text=text, next_step="Run `farmctl rekey`"))
-        left_s = await asyncio.to_thread(self._keeper.confirm_left_s)
-        if left_s is None:
-            return PartStatus(problems=problems)
-        text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
-        step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
-        problems.append(ProblemData(severity="warning", text=text, next_step=step, order="confirm"))
+        if (left_s := await asyncio.to_thread(self._keeper.confirm_left_s)) is not None:
+            problems.append(_unconfirmed(left_s))
         return PartStatus(problems=problems)
 
     def _find_former(self) -> list[str]:
@@ -163,7 +161,10 @@ class ConfigurationApi(Part):
         if unfit is None or self._keeper.exclusion:
             return self._held_up()
         known = self._keeper.archive.newest()
-        return unfit[1] if known is None or unfit[0] > known.revision.rank else self._held_up()
+        if known is None or unfit[0] > known.revision.rank:
+            return unfit[1]
+        is_only_archived = unfit[0] == known.revision.rank and not self._keeper.archive.is_installed(known.revision)
+        return unfit[1] if is_only_archived else self._held_up()
 
     def _is_settled(self) -> bool:
         """Whether the voters' roll on this server is free of former members."""
@@ -359,6 +360,17 @@ class ConfigurationApi(Part):
         newest = await asyncio.to_thread(self._keeper.newest)
         packed = newest.pack() if newest.rank > _rank(body.value("place", list)) else ""
         return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
+
+
+def _unconfirmed(left_s: float) -> ProblemData:
+    """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
+    if left_s < -_UNDO_S:
+        text = f"this server should have undone the unconfirmed change {round(-left_s)} s ago, and has not"
+        step = "See `farmctl events` for the cause, such as a full disk. Mend that: the undo then goes on by itself"
+        return ProblemData(severity="error", text=text, next_step=step)
+    text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
+    step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"
+    return ProblemData(severity="warning", text=text, next_step=step, order="confirm")
 
 
 def _make_folder(place: str) -> None:

@@ -28,7 +28,7 @@ from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.health import ModuleHere
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
-from farmd.daemon.inforce import KEY_BACK, LocalConfigs, check_node_table, with_interfaces
+from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.misfits import lacking_flood
@@ -234,6 +234,7 @@ class LocalFarm:
                 if ConfigId((await self._engine.ask("withdraw"))["file"]) != configs.current.id:
                     return False
                 await asyncio.to_thread(self._write, newest)
+                configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)
                 configs.newest = newest
                 await self._engine.offer()
         except (FarmError, OSError, RuntimeError):

@@ -9,18 +9,21 @@ at any time. The voters' roll lies beside them.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint, needing_new_engine
+from farmd.cluster.engine.lateundo import LATE_NS
 from farmd.cluster.protocol.binary import read_roll
 from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
@@ -31,7 +34,7 @@ from farmd.daemon.misfits import address_faults, raise_if_new
 from farmd.daemon.refusals import refuse_dark_restart
 from farmd.host import addresses, interfaces
 from farmd.joining.caller import only_heard
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import NodeId, Role
 from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -41,6 +44,34 @@ from farmd.revisions.revision import RevisionRank
 
 KEY_BACK = "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`"
 _READINGS = 5
+_STUCK_NS = LATE_NS + 5 * 10**9
+"""After so long an undo should be in force: late nodes have stepped aside, and the views for that have started."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigUndo:
+    """How far this server is with the undo of a change that was applied with `--confirm`."""
+
+    due_ns: int
+    """When the undo is due here, or was taken here (CLOCK_BOOTTIME)."""
+    is_installed: bool
+    """The files of the undo are in their place."""
+
+    @classmethod
+    def read(cls, config: FarmConfig) -> Self | None:
+        """From the archive. None unless a change waits for its confirmation, or the last change here is an undo."""
+        archive = RevisionArchive(config.state_dir)
+        known = archive.newest()
+        if known is None or not (known.revision.confirm_s or known.revision.is_undo):
+            return None
+        revision = known.revision
+        due_ns = boot_ns() + int((known.since_s + revision.confirm_s - time.time()) * 1e9)
+        if not (revision.is_undo and archive.is_installed(revision)):
+            return cls(due_ns, is_installed=False)
+        with suppress(FarmError):
+            if folder.read(config) == revision.files:  # Otherwise somebody has edited the files since the undo.
+                return cls(due_ns, is_installed=True)
+        return None
 
 
 @dataclass(slots=True)
@@ -54,6 +85,8 @@ class LocalConfigs:
     """The configuration of the engine that runs already; None if no engine runs."""
     missed: tuple[Message, ...] = ()
     """What the engine had to tell while no farmd was there."""
+    undo: ConfigUndo | None = None
+    """As it was when farmd read `newest`."""
 
     @classmethod
     def make(cls, newest: KeyedConfig) -> Self:
@@ -69,7 +102,7 @@ class LocalConfigs:
         before = None if force in (NO_CONFIG, newest.id) else store.find(force, newest.config)
         if before is None or fingerprint(before.config) != fingerprint(newest.config):
             before = newest  # The engine cannot switch to `newest`, so a new engine starts with it.
-        return cls(before, newest, store, serving, tuple(missed))
+        return cls(before, newest, store, serving, tuple(missed), ConfigUndo.read(newest.config))
 
     def takes(self, newest: KeyedConfig) -> bool:
         """Whether a view can put `newest` in force here. If not, farmd has to restart with it."""
@@ -80,10 +113,20 @@ class LocalConfigs:
         """farm.toml says something that is not in force yet."""
         return self.newest.id != self.current.id
 
+    def is_undo_stuck(self, now_ns: int) -> bool:
+        """Whether this server has taken an undo so long ago that it should be in force, and it is not."""
+        return self.waits and self.undo is not None and self.undo.is_installed and now_ns > self.undo.due_ns + _STUCK_NS
+
     def offer(self, *, newest: bool = True) -> dict[str, Any]:
         """The configurations and keys to offer to a running engine. `newest=False`: only the current configuration."""
         known = [self.newest] * newest + [self.current] * (self.waits or not newest)
-        return {"terms": [one.engine_config.encode() for one in known], "keys": self.newest.ring.render()}
+        offer: dict[str, Any] = {
+            "terms": [one.engine_config.encode() for one in known],
+            "keys": self.newest.ring.render(),
+        }
+        if self.undo is not None and not self.undo.is_installed and self.newest.config.me.role is Role.NODE:
+            offer["undo_due_ns"] = self.undo.due_ns  # See `lateundo`. A witness has no clients to give away.
+        return offer
 
 
 def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:

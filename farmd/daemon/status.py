@@ -46,6 +46,8 @@ class LocalFacts:
     """What farm.toml said when farmd last read it."""
     is_applied: bool = False
     """See `Daemon.is_applied`."""
+    is_undo_stuck: bool = False
+    """See `LocalConfigs.is_undo_stuck`."""
 
 
 def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: LocalFacts) -> FarmStatus:
@@ -79,7 +81,7 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
         ],
         problems=[
             *local.problems,
-            *_configuration_problems(config, report, is_applied=local.is_applied),
+            *_configuration_problems(config, report, local),
             *_problems(config, report, members, lease),
         ],
         engine=_engine(report),
@@ -173,7 +175,7 @@ def _lacks_configuration(config: FarmConfig, report: EngineReport) -> bool:
     return report.view is not None and report.view.config_id not in own
 
 
-def _configuration_problems(config: FarmConfig, report: EngineReport, *, is_applied: bool) -> Iterator[ProblemData]:
+def _configuration_problems(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[ProblemData]:
     """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
@@ -211,17 +213,39 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, *, is_appl
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
         if not older and report.deadline_ns <= report.at_ns:
             return  # All have the new files. They are in force, but this node has an old view.
+        if local.is_undo_stuck:
+            # A witness is no member of the view. But if it leads the votes, it too must have the undo.
+            yield _stuck_undo(config, report, older or [name for name in names.values() if name not in newer])
+            return
         yield ProblemData(
             severity="warning",
             text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
-            next_step=_how_to_spread(config, report, "" if is_applied else newer[0], older),
+            next_step=_how_to_spread(config, report, "" if local.is_applied else newer[0], older),
         )
+
+
+def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> ProblemData:
+    """The problem that the nodes `late` have not taken an undo, and have not stepped aside (`lateundo`)."""
+    where = listed(late) or "another server"
+    step = f"See `farmctl status` on {where}: make room on a full disk there, and start farmd if it does not answer"
+    if stopped := _without_farmd(config, report, late):
+        step = START_FARMD.format(listed(stopped))
+    return ProblemData(
+        severity="error",
+        text=f"the undo of the unconfirmed change is stuck on {where}, so that change is still in force on all nodes",
+        next_step=f"{step}. The undo then goes on by itself",
+    )
+
+
+def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
+    """Those of `names` whose engine says that its farmd is gone or hangs."""
+    unattended = [node.name for node in config.nodes if hindrance_of(report, node.id, 0) is Hindrance.UNATTENDED]
+    return [name for name in names if name in unattended]
 
 
 def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older: Sequence[str]) -> str:
     """How the nodes `older` get the files of `source`; "" if `apply` has sent them. Only a farmd can take them."""
-    unattended = [node.name for node in config.nodes if hindrance_of(report, node.id, 0) is Hindrance.UNATTENDED]
-    if stopped := [name for name in older if name in unattended]:
+    if stopped := _without_farmd(config, report, older):
         return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
     if not source:
         return f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"

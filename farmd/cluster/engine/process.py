@@ -181,7 +181,7 @@ class Engine:
 
     def _wake(self) -> None:
         now = self._notice_stall()
-        reach = self._service.usable(now) and not self._unattended.lacks_vip, self._service.deaf
+        reach = self._service.usable(now) and not self._unattended.is_unfit, self._service.deaf
         if reach != self._reach:
             self._reach = reach
             self._execute(self._node.service(now, *reach))
@@ -296,7 +296,7 @@ class Engine:
 
     def _do(self, what: str, arguments: dict[str, Any]) -> dict[str, Any]:
         now = boot_ns()
-        self._unattended.hear(what)
+        self._unattended.hear(what, arguments)
         match what:
             case "report":
                 return {"report": encode_report(self._report(now))}

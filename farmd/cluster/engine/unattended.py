@@ -11,6 +11,8 @@ Connections that NAT passes on go on meanwhile, too: a deputy looks at them in t
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
+
+Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
 """
 
 from __future__ import annotations
@@ -20,13 +22,14 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Protocol
+from typing import Any, Protocol
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
 from farmd.base.line import LineServer
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.engineconfig import EngineConfig
+from farmd.cluster.engine.lateundo import LATE_NS, should_step_aside
 from farmd.cluster.protocol.commands import Event, EventType, NodeStatus
 from farmd.cluster.protocol.core import Node
 from farmd.host.addresses import places
@@ -87,6 +90,9 @@ class Unattended:
         """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
         self._missed = 0
         """At how many looks in a row one of them was gone although a daemon was there."""
+        self._undo_due_ns: int | None = None
+        """When this node must undo an unconfirmed change, as a daemon said last; None if it need not."""
+        self._steps_aside = False
         self._is_alone = False
         self._given_away = False
         """Whether all groups are given away; never while a daemon is there."""
@@ -99,6 +105,11 @@ class Unattended:
     def lacks_vip(self) -> bool:
         """Whether a daemon is there, and yet does not put back a VIP that has vanished."""
         return self._missed >= _MEND_LOOKS
+
+    @property
+    def is_unfit(self) -> bool:
+        """Whether the view should leave this node out: it `lacks_vip`, or it is late with an undo."""
+        return self.lacks_vip or self._steps_aside
 
     @property
     def vips(self) -> Collection[Address]:
@@ -132,6 +143,19 @@ class Unattended:
         self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._look_again)
         with suppress(OSError, KernelError):  # A look that fails finds nothing.
             self._miss_vips()
+        self._look_at_undo()
+
+    def _look_at_undo(self) -> None:
+        now_ns = boot_ns()
+        is_late = self._undo_due_ns is not None and now_ns >= self._undo_due_ns + LATE_NS
+        steps_aside = is_late and should_step_aside(self._node.status(now_ns), self._me)
+        if steps_aside and not self._steps_aside:
+            text = (
+                "the other nodes wait for this node to undo the unconfirmed change of the configuration. "
+                "It gives all its clients away, so that they can go on without it"
+            )
+            self._tell(Event(EventType.UNDO_LATE, text, {}))
+        self._steps_aside = steps_aside
 
     def _miss_vips(self) -> None:
         config = self._configs.get(self._node.view.config_id)
@@ -168,11 +192,13 @@ class Unattended:
         else:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
 
-    def hear(self, what: str) -> None:
+    def hear(self, what: str, arguments: Mapping[str, Any]) -> None:
         """A daemon asks something, so it is there. `withdraw` does not count: daemon after daemon may send it at its
         start and then fail, because this host or farm.toml is not right."""
         if what == "withdraw":
             return
+        if what == "offer":
+            self._undo_due_ns = arguments.get("undo_due_ns")  # A farmd of the previous release does not say it.
         self.watch()
         if self._given_away:
             self._say(False)

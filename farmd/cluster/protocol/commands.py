@@ -116,6 +116,7 @@ class EventType(StrEnum):
     ALONE_ENDED = "alone.ended"
     ENGINE_STALLED = "engine.stalled"
     ENGINE_ORPHANED = "engine.orphaned"
+    UNDO_LATE = "undo.late"
     """No daemon came back: this node gives its clients away, and leaves the farm a while later."""
     REQUEST_DONE = "request.done"
     REQUEST_EXPIRED = "request.expired"
