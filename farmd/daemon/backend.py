@@ -97,7 +97,8 @@ class DaemonBackend(ServerBackend):
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Give `member` no new clients. Refused without `force` if no other node would serve them."""
-        target, undone = self._serving(member), await asyncio.to_thread(after_undo, self._config)
+        target = self._serving(member)
+        undone = None if force else await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
         refuse = partial(refuse_dark_drain, self._config, target=target, movable=movable, undone=undone)
@@ -189,7 +190,7 @@ class DaemonBackend(ServerBackend):
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
         target, groups = self._serving(member), self._weighed(group)
-        undone = await asyncio.to_thread(after_undo, self._config)
+        undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
         refuse = partial(refuse_dark_zero, self._config, target=target, groups=groups, undone=undone)
         report = await self._engine.report()
         if weight == 0:

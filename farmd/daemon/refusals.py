@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from farmd.base.errors import Refused
@@ -12,7 +12,7 @@ from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
 from farmd.model.nodes import SILENT, NodeId
-from farmd.model.view import View
+from farmd.model.view import View, weights_table
 from farmd.revisions.changelock import has_majority
 
 
@@ -55,8 +55,8 @@ def refuse_dark_drain(
     """
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
     refuse_dark_groups(config, replace(report, view=view), target.id, f"drain {target.name}", movable)
-    if view is not None:
-        refuse_dark_undo(config, undone, view, f"drain {target.name}")
+    if report.view is not None and view is not None:
+        refuse_dark_undo(config, undone, report.view, view, f"drain {target.name}")
 
 
 def refuse_dark_zero(
@@ -70,7 +70,7 @@ def refuse_dark_zero(
         tables = [bytearray(table) for table in view.weights]
         for group in groups:
             tables[group][target.id] = 0
-        refuse_dark_undo(config, undone, replace(view, weights=tuple(map(bytes, tables))), action)
+        refuse_dark_undo(config, undone, view, replace(view, weights=tuple(map(bytes, tables))), action)
 
 
 def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collection[str] = ()) -> None:
@@ -120,18 +120,39 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
             for one in (view, replace(view, weights=tuple(weights)))
         ]
         if serves == [True, False]:
-            cause = f"no node would serve group {group.name}, as the others are drained, away or have the weight 0"
-            raise Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+            raise _unserved(group.name)
 
 
-def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, view: View, action: str) -> None:
-    """Refuse an `action` that leads to `view`, if no node would serve once farmd has gone back to `undone`."""
+def _unserved(group: str) -> Refused:
+    cause = f"no node would serve group {group}, as the others are drained, away or have the weight 0"
+    return Refused("this change", cause, "See `farmctl status`, and first let another node serve")
+
+
+def refuse_dark_undo(now: FarmConfig, undone: FarmConfig | None, before: View, after: View, action: str) -> None:
+    """Refuse an `action` if no node would serve a group once farmd has gone back from `now` to `undone`.
+
+    The action turns the view `before` into `after`. `undone` is None if no change waits for its confirmation.
+    """
+    if undone is None:
+        return
+    present = {group.name for group in now.groups}
     try:
-        if undone is not None:
-            refuse_dark_weights(now, undone, view)
+        refuse_dark_weights(now, undone, after)
+        for group in undone.groups:
+            if group.name not in present and group.name not in undone.single:
+                # A group that comes back begins with the weights of farm.toml, but drains hold for it, too.
+                weights = undone.weights[group.index]
+                if _would_serve(before, weights) and not _would_serve(after, weights):
+                    raise _unserved(group.name)
     except Refused as error:
         cause = f"if nobody confirms the last change of the configuration, farmd undoes it. Then {error.cause}"
         raise Refused(action, cause, "First run `farmctl confirm`, or `farmctl rollback`") from None
+
+
+def _would_serve(view: View, weights: Mapping[NodeId, int]) -> bool:
+    """Whether a member of `view` would serve a further group that has these `weights`."""
+    with_group = replace(view, weights=(weights_table(weights),), hindered=())
+    return any(with_group.weight(0, node) for node in view.members)
 
 
 def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:

@@ -14,6 +14,7 @@ from farmd.base.errors import PeerError, Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.backend import DaemonBackend
+from farmd.daemon.refusals import refuse_dark_drain
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -107,3 +108,23 @@ def test_an_order_must_leave_a_node_that_serves_after_the_undo(
         give(without_second)
     asyncio.run(cluster.change("node0", files, "ops", "confirmed", is_verdict=True))
     give(without_second)
+
+
+def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() -> None:
+    old = replace(FARM.groups[0], name="old", index=len(FARM.groups))
+    undone = replace(FARM, groups=(*FARM.groups, old), weights=(*FARM.weights, {ONE: 100, TWO: 100}))
+    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), undone)
+    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve group old"):
+        refuse_dark_drain(FARM, seen({}, frozenset({TWO})), FARM.members[ONE], (), undone)
+
+    unserved = replace(undone, weights=(*FARM.weights, {}))  # No drain makes that worse.
+    refuse_dark_drain(FARM, seen({}), FARM.members[ONE], (), unserved)
+
+
+def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its disk may hang."""
+    monkeypatch.setattr("farmd.daemon.backend.carry_out", AsyncMock())
+    monkeypatch.setattr("farmd.daemon.backend.after_undo", lambda _: pytest.fail("the archive was read"))
+    backend, _ = backend_of(seen({}), AsyncMock())
+    asyncio.run(backend.drain("node2", force=True, reason=None))
+    asyncio.run(backend.set_weight("node2", 50, None))
