@@ -24,7 +24,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
-from farmd.daemon.inforce import check_key, check_node_table, check_roles, parse_here
+from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
@@ -292,6 +292,7 @@ class ConfigurationApi(Part):
                 if (text := body.optional("farm_toml", str)) is None:
                     edited, changed = self._keeper.here()
                     check_node_table(edited, self._config)
+                    check_attachment(edited, self._config)
                 else:  # Do not parse farm.toml on disk: it may have a mistake that this text corrects.
                     changed = replace(folder.read(self._config), farm_toml=shared(text))
                 return changed, summary(files, changed) or "nothing is changed"

@@ -198,27 +198,48 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     raise_if_new(address_faults(edited), address_faults(now))
 
 
+def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
+    """Raises ConfigError if `edited` changes a setting of `[node]` that no revision may bring in.
+
+    With another value, farmd would attach a new filter or start a new engine, which ends this server's connections.
+    """
+    cause = "its value is not the one that farmd runs with, and a change of it ends this server's connections"
+    step = "Write the old value again. To change it, run `farmctl leave` here, edit the file, then restart farmd."
+    keys = [key for key in ("attach_mode", "pin_dir", "engine_socket") if getattr(edited, key) != getattr(now, key)]
+    if wrong := [Mistake(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:
+        raise config_error(wrong, read_text(edited.path), edited.path)
+
+
 def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
     """The configuration that this server would have after `install` of `files`. Raises as `folder.check`."""
     return folder.check(files, farm_toml, _table_to_keep(files, farm_toml, folder.archive_of(farm_toml)))
 
 
 def install(farm_toml: Path, archive: RevisionArchive, tell: Callable[[str], None] = lambda _: None) -> bool:
-    """`folder.finish`, which puts an edit of the `[node]` table aside if `check_node_table` refuses that edit."""
+    """`folder.finish`, which also puts an edit of the `[node]` table aside if `_table_to_keep` says so."""
     newest = archive.newest()
-    own = None if newest is None else _table_to_keep(newest.revision.files, farm_toml, archive)
-    return folder.finish(farm_toml, archive, tell, own)
+    if newest is None or archive.is_installed(newest.revision):
+        return False
+    return folder.finish(farm_toml, archive, tell, _table_to_keep(newest.revision.files, farm_toml, archive))
 
 
 def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:
-    """The farm.toml with which farmd came up, if `[node]` was edited since and does not fit this server in `files`."""
-    used = archive.used() or archive.left()
+    """The farm.toml with which farmd came up, if its `[node]` table was edited since and `files` must not get the edit.
+
+    That is so if `check_node_table` refuses the edit. On a server that has not left its farm, `check_attachment` must
+    accept it, too.
+    """
+    in_farm = archive.used()
+    used = in_farm or archive.left()
     with suppress(FarmError, OSError):  # Another release wrote `used`, or the fault is not in the table.
         text = farm_toml.read_text(errors="replace")
         if used is not None and with_own("", text) != with_own("", used.farm_toml):
             now = farmfile.parse(used.farm_toml, farm_toml)
             try:
-                check_node_table(farmfile.parse(with_own(files.farm_toml, text), farm_toml), now)
+                edited = farmfile.parse(with_own(files.farm_toml, text), farm_toml)
+                if in_farm is not None:
+                    check_attachment(edited, now)
+                check_node_table(edited, now)
             except ConfigError:
                 return used.farm_toml
     return None

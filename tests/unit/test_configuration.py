@@ -516,6 +516,42 @@ def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(cluster: 
     assert keeper.farm_toml.with_name(folder.EDITED).read_text() == wrong
 
 
+@pytest.mark.parametrize(
+    ("edit", "has_left"),
+    [
+        ('attach_mode = "generic"', False),
+        ('pin_dir = "/sys/fs/bpf/other"', False),
+        ('engine_socket = "other.sock"', False),
+        ('pin_dir = "/sys/fs/bpf/other"', True),
+    ],
+)
+def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
+    cluster: Cluster, edit: str, has_left: bool
+) -> None:
+    """After `farmctl leave` the server has none, and such an edit is what the documents ask for."""
+    keeper = cluster.keepers["node1"]
+    keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
+    folder.note_used(keeper.here()[0])
+    api = api_of(keeper)
+    if has_left:
+        keeper.archive.note_left()
+    keeper.farm_toml.write_text(edited := f"{good}{edit}\n")
+    with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this server'):
+        api._wanted(Body({}), keeper.basis())
+    files = cluster.with_vip("node0", "192.0.2.102")
+    asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    assert keeper.farm_toml.read_text() == with_own(files.farm_toml, edited if has_left else good)
+    assert has_left or keeper.farm_toml.with_name(folder.EDITED).read_text() == edited
+
+
+def test_nobody_examines_the_own_table_while_there_is_nothing_to_install(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """farmd looks every ten seconds whether a revision is left to install."""
+    monkeypatch.setattr("farmd.daemon.inforce._table_to_keep", lambda *_: pytest.fail("it was examined"))
+    asyncio.run(cluster.keepers["node0"]._finish())
+
+
 def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> None:
     keeper = cluster.keepers["node1"]
     folder.note_used(replace(keeper.here()[0], state_dir=keeper.farm_toml.with_name("state")))
