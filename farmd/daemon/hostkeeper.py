@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -66,7 +67,8 @@ class HostKeeper(Part):
         tell: TellEvent,
     ) -> None:
         """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
-        self._config = reach.recall(config)
+        tell_unreadable = partial(tell, "host.unreadable")
+        self._config = reach.recall(config, tell_unreadable)
         self._hash_key = hash_key
         self._filter = filter_
         self._facts = {one.name: one for one in facts}
@@ -88,7 +90,7 @@ class HostKeeper(Part):
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
         self._bridges: Sequence[tuple[str, str]] = ()
-        self._answers = AnswerWatch(config.run_dir)
+        self._answers = AnswerWatch(config.run_dir, tell_unreadable)
         self._is_needed = False
         """Nobody else could take its clients. It stays while the fault lasts, or nodes would come and go by turns."""
         self._engine_knows = False

@@ -15,6 +15,7 @@ from farmd.client import Client
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
+from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
 from farmd.host import claims, gateway, interfaces, linkstate, portholder
 from farmd.host.addresses import places
@@ -63,7 +64,7 @@ def _try_port(address: Address, port: int) -> int:
 
 
 def key_file(path: Path) -> KeyFacts:
-    """Mode and usability of the key file."""
+    """Mode and usability of the key file. Raises KernelError if it cannot be read: the key may be good then."""
     try:
         mode = stat.S_IMODE(os.stat(path).st_mode)
         KeyRing.parse(path.read_bytes()[:_LARGEST_KEY].decode("ascii", "replace"), path)
@@ -72,7 +73,7 @@ def key_file(path: Path) -> KeyFacts:
     except ConfigError as error:
         return KeyFacts(str(path), mode, error.cause)
     except OSError as error:
-        return KeyFacts(str(path), 0, reason(error))
+        raise KernelError(str(path), f"it cannot be read: {reason(error)}", AS_ROOT) from error
     return KeyFacts(str(path), mode, "")
 
 

@@ -9,9 +9,10 @@ import platform
 from pathlib import Path
 
 from farmd.base import sysctl
-from farmd.base.errors import KernelError
+from farmd.base.errors import KernelError, reason
 from farmd.base.mounttable import MountTable
 from farmd.doctor.facts import HostFacts
+from farmd.doctor.finding import AS_ROOT
 from farmd.filter.control import OBJECT
 from farmd.filter.kernel import capabilities, load
 from farmd.host.realtime import lock_memory, run_first
@@ -22,7 +23,7 @@ _PROGRAMS = ("farm_filter", "farm_explain", "farm_renew")
 
 
 def ask(pin_dir: Path) -> HostFacts:
-    """Facts about this machine."""
+    """Facts about this machine. Raises KernelError."""
     refusal, advice = _try_object()
     realtime, memory = _try_engine_rights()
     return HostFacts(
@@ -45,10 +46,13 @@ def bpffs_of(folder: Path, mounts: MountTable) -> str | None:
 
 
 def _lines(path: Path) -> list[str]:
+    """The lines of a file of the kernel; none if it has no such file. Raises KernelError if it cannot be read."""
     try:
         return path.read_text().splitlines()
-    except OSError:
+    except FileNotFoundError:
         return []
+    except OSError as error:
+        raise KernelError(str(path), f"it cannot be read: {reason(error)}", AS_ROOT) from error
 
 
 def _try_object() -> tuple[str | None, str]:

@@ -37,7 +37,7 @@ def examine(config: FarmConfig) -> Iterator[Finding]:
         yield from _guarded("host", lambda: host.judge_without_filter(ask_host.ask(config.pin_dir)))
     if config.health is not None:
         yield behind_balancer.health(ask_health.ask(config.health), ask_farm.running(config))
-    yield farm.key_file(ask_farm.key_file(config.key_file))
+    yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
     yield from _guarded("gateway", lambda: _gateway(config))

@@ -9,6 +9,9 @@ from enum import StrEnum
 
 from farmd.base.errors import FarmError
 
+AS_ROOT = "Run `farmctl doctor` as root. If you did, mend that error first"
+"""The next step after a file that is there could not be read."""
+
 
 class Level(StrEnum):
     """How bad it is."""

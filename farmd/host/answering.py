@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from farmd.base import sysctl
 from farmd.base.durable import replace_file
+from farmd.base.errors import reason
 from farmd.base.phrases import listed
 from farmd.config.farmconfig import FarmConfig
 from farmd.host import setup
@@ -53,8 +54,8 @@ class AnswerFault:
 class AnswerWatch:
     """Mends what it can, and keeps the rest in `faults`."""
 
-    def __init__(self, run_dir: Path) -> None:
-        """Goes on with what the last farmd has noted in `run_dir`."""
+    def __init__(self, run_dir: Path, tell: Callable[[str], None]) -> None:
+        """Goes on with what the last farmd has noted in `run_dir`. `tell` gets a sentence if that cannot be read."""
         self.faults: tuple[AnswerFault, ...] = ()
         """Those that have lasted."""
         self._since_s: dict[AnswerFault, float] = {}
@@ -65,10 +66,17 @@ class AnswerWatch:
         self._path, self._noted = run_dir / _FILE, ""
         self._inherited: set[str] = set()
         """The last farmd's faults. They count at once, or this node would take clients at each restart."""
-        with suppress(OSError, ValueError, TypeError):
+        try:
             near, far, faults = json.loads(self._path.read_text())
             self._had_neighbours, self._had_router = set(map(ip_address, near)), set(map(ip_address, far))
             self._inherited = set(faults)
+        except FileNotFoundError:
+            pass  # This is the first farmd since the server's start, or since it joined the farm.
+        except (OSError, ValueError, TypeError) as error:
+            tell(
+                f"{self._path} cannot be read: {reason(error)}. So farmd cannot report a route back to the clients "
+                "that was lost before this start of farmd. See `ip route`"
+            )
 
     def look(self, config: FarmConfig, now_s: float) -> list[str]:
         """Look at this network namespace; returns what was mended. Raises KernelError."""

@@ -15,10 +15,11 @@ import os
 import socket
 import time
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from farmd.base.errors import reason
 from farmd.config.farmconfig import FarmConfig
 from farmd.host.neighbour import ETH_P_FARM
 from farmd.host.packetfilter import LOAD_HALF, LOAD_WORD, Instruction, accept_if, attach, hear
@@ -51,11 +52,22 @@ Heard = tuple[bytes, bytes]
 """A frame's destination and source MAC address."""
 
 
-def recall(config: FarmConfig) -> FarmConfig:
-    """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it."""
-    with suppress(OSError, ValueError):
-        if (mac := bytes.fromhex((config.run_dir / _PLACE).read_text())) == config.spare_mac:
+def recall(config: FarmConfig, tell: Callable[[str], None] = lambda _: None) -> FarmConfig:
+    """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
+
+    `tell` gets a sentence if that farmd has left a note which cannot be read.
+    """
+    path = config.run_dir / _PLACE
+    try:
+        if (mac := bytes.fromhex(path.read_text())) == config.spare_mac:
             return replace(config, virtual_mac=mac)
+    except FileNotFoundError:
+        pass  # The farm has not changed its address since this server's start.
+    except (OSError, ValueError) as error:
+        tell(
+            f"{path} cannot be read: {reason(error)}. So farmd begins with the usual virtual MAC. "
+            "If the farm uses the spare one, farmd finds that out within seconds"
+        )
     return config
 
 

@@ -12,9 +12,10 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
+from farmd.base.errors import KernelError
 from farmd.base.mounttable import MountTable
 from farmd.config.farmconfig import FarmConfig
-from farmd.doctor import flood
+from farmd.doctor import ask_farm, ask_host, flood
 from farmd.doctor.ask_host import bpffs_of
 from farmd.doctor.finding import Level
 from farmd.doctor.flood import FloodTally, FrameTarget, Hail
@@ -160,3 +161,12 @@ def test_the_holder_of_a_port_is_found_by_address_or_any() -> None:
         21,
         22,
     ]
+
+
+def test_a_file_that_cannot_be_read_is_taken_neither_for_missing_nor_for_damaged(tmp_path: Path) -> None:
+    """Or the doctor would say that no bpffs is mounted, or have a good key overwritten."""
+    assert ask_host._lines(tmp_path / "missing") == []
+    assert ask_farm.key_file(tmp_path / "missing").mode is None
+    for look in (ask_host._lines, ask_farm.key_file):
+        with pytest.raises(KernelError, match="it cannot be read: Is a directory"):
+            look(tmp_path)

@@ -10,6 +10,7 @@ import pytest
 
 from farmd.base.errors import KernelError
 from farmd.host import packetfilter, reach
+from farmd.host.answering import AnswerWatch
 from farmd.host.reach import Choice, Seals, Silence
 from tests.unit import farms
 
@@ -86,6 +87,22 @@ def test_a_farmd_that_starts_again_leaves_the_vips_where_they_are(tmp_path: Path
     )
     reach.note(config)
     assert reach.recall(config) == config
+
+
+def test_a_note_of_the_last_farmd_that_cannot_be_read_is_told_and_a_missing_one_is_not(tmp_path: Path) -> None:
+    config = replace(farms.config(), engine_socket=tmp_path / "engine.sock")
+
+    def told() -> list[str]:
+        said: list[str] = []
+        assert reach.recall(config, said.append) == config
+        AnswerWatch(tmp_path, said.append)
+        return [text.partition(". ")[0] for text in said]
+
+    assert told() == []
+    notes = [tmp_path / "virtual-mac", tmp_path / "routes.json"]
+    for path in notes:
+        path.mkdir()
+    assert told() == [f"{path} cannot be read: Is a directory" for path in notes]
 
 
 def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch: pytest.MonkeyPatch) -> None:
