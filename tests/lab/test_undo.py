@@ -75,3 +75,20 @@ def test_the_undo_goes_on_without_a_node_that_cannot_follow(
                 assert "No space left on device" in said
         farm.wait("the late node has undone it, too", lambda: 8002 not in ports(farm, LATE), seconds=PATIENCE_S)
         farm.wait_serving(nodes, seconds=PATIENCE_S)
+
+
+def test_a_late_node_stays_while_no_other_could_serve_and_the_others_say_that_the_undo_is_stuck(
+    make_farm: MakeFarm,
+) -> None:
+    farm = make_farm(nodes=2, console=True)
+    assert ctl(farm, "node2", "drain", "node2").returncode == 0
+    with_port(farm, "node2", 8002)
+    assert ctl(farm, "node2", "apply", "--confirm", str(_CONFIRM_S)).returncode == 0
+    farm.wait("it is in force", lambda: 8002 in ports(farm, LATE), seconds=PATIENCE_S)
+    with full_disk(farm):
+        farm.wait("node2 says so", lambda: f"is stuck on {LATE}," in problems(farm, "node2"), seconds=PATIENCE_S)
+        farm.wait_serving([LATE])
+
+        assert ctl(farm, "node2", "ready", "node2").returncode == 0
+        farm.wait("it is undone", lambda: 8002 not in ports(farm, "node2"), seconds=PATIENCE_S)
+        farm.wait_serving(["node2"], seconds=PATIENCE_S)

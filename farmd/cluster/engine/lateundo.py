@@ -13,7 +13,7 @@ from farmd.cluster.protocol.commands import NodeStatus
 from farmd.model.nodes import SILENT, NodeId
 
 LATE_NS = 20 * 10**9
-"""How long after the undo is due a node counts as late. Stepping aside ends its connections, so a busy one gets time."""
+"""A node is late this long after the undo was due. Stepping aside ends its connections, so a busy node gets time."""
 
 
 def should_step_aside(status: NodeStatus, me: NodeId) -> bool:
