@@ -14,10 +14,12 @@ import ssl
 import struct
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -78,18 +80,46 @@ def test_a_resync_does_not_end_well_if_the_disk_failed_after_it_was_read(tmp_pat
     assert not NodeJournal(tmp_path, MIRROR).is_untrusted
 
 
-def test_a_record_survives_a_torn_write(tmp_path: Path) -> None:
-    path = tmp_path / "record"
-    file = disk.RecordFile(path)
-    first = MirrorRecord(MIRROR, ONE, G1, consistent=True)
-    file.write(first)
-    file.write(MirrorRecord(MIRROR, ONE, G2, consistent=True))
-    file.close()
+def _spoil(path: Path, slot: int) -> None:
     data = bytearray(path.read_bytes())
-    data[20] ^= 0xFF  # the second write went to slot 0
+    data[slot * SLOT_BYTES + 50] ^= 1
     path.write_bytes(data)
 
-    assert disk.RecordFile(path).record == first
+
+def _record_at_a_start(path: Path) -> MirrorRecord | None:
+    with closing(disk.RecordFile(path)) as file:
+        return file.record
+
+
+@pytest.mark.parametrize("whole_slots", [0, 1])
+def test_a_record_survives_a_torn_write(tmp_path: Path, whole_slots: int) -> None:
+    path, records = tmp_path / "record", [MirrorRecord(MIRROR, ONE, each, consistent=True) for each in (G1, G2)]
+    is_whole = iter([True] * whole_slots + [False])
+
+    def write_until_the_power_fails(fd: int, data: bytes, offset: int) -> None:
+        if not next(is_whole):
+            os.pwrite(fd, data[:30], offset)
+            raise InterruptedError
+        os.pwrite(fd, data, offset)
+
+    with closing(disk.RecordFile(path)) as file:
+        file.write(records[0])
+        with patch.object(disk, "write_all", write_until_the_power_fails), pytest.raises(InterruptedError):
+            file.write(records[1])
+
+    assert _record_at_a_start(path) == records[whole_slots]
+
+
+@pytest.mark.parametrize("slot", [0, 1])
+def test_a_damaged_slot_brings_no_older_record_back_and_is_mended_at_the_start(tmp_path: Path, slot: int) -> None:
+    path, newest = tmp_path / "record", MirrorRecord(MIRROR, ONE, G2, consistent=True, peer_stale=True)
+    with closing(disk.RecordFile(path)) as file:
+        file.write(MirrorRecord(MIRROR, ONE, G1, consistent=True))
+        file.write(newest)
+
+    for damaged in (slot, 1 - slot):
+        _spoil(path, damaged)
+        assert _record_at_a_start(path) == newest
 
 
 def test_a_record_with_no_good_slot_is_an_error_with_a_next_step(tmp_path: Path) -> None:

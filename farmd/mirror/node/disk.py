@@ -45,7 +45,7 @@ def open_receiver_folder(folder: Path) -> int:
 
 
 class RecordFile:
-    """The file of the node's record. Its two slots are written in turn: a crash spoils only the slot being written."""
+    """The file of the node's record. Each record is written into both slots, one after the other: see `record`."""
 
     def __init__(self, path: Path) -> None:
         """Open the file, or make it. Raises FarmError if the record is damaged."""
@@ -65,12 +65,19 @@ class RecordFile:
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
         self.record: MirrorRecord | None = found[0] if found else None
         self._counter = found[1] if found else 0
+        if self.record is not None:
+            self._write_older_slot(self.record)  # That slot may be damaged, or a crash came before it was written.
 
     def write(self, record: MirrorRecord) -> None:
         """Write `record`; durable on return."""
-        self._counter += 1
-        write_all(self._fd, encode_slot(record, self._counter), (self._counter % 2) * SLOT_BYTES)
+        self._write_older_slot(record)
+        self._write_older_slot(record)  # Now the other slot is the older one.
         self.record = record
+
+    def _write_older_slot(self, record: MirrorRecord) -> None:
+        counter = self._counter + 1
+        write_all(self._fd, encode_slot(record, counter), (counter % 2) * SLOT_BYTES)
+        self._counter = counter
 
     def close(self) -> None:
         """Close the file."""

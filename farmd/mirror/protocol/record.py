@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """What one node of a mirror must still know after a crash, and the format of the file that holds it.
 
-The file has two slots of 4 KiB, written in turn. An interrupted write damages only its own slot, so after a crash the
-node reads either the new record or the previous record. The previous record is safe to use, because the node acts on a
-new record only when that is durable.
+The file has two slots of 4 KiB. A record is written into both, one after the other, and only then does the node act on
+it. An interrupted write damages only its own slot, so after a crash the node reads either the new record or the
+previous one, and both are safe to use. A slot that is damaged later brings no older record back: the other slot has the
+same record.
 """
 
 from __future__ import annotations
