@@ -217,7 +217,20 @@ static int open_partial(struct memo *memo, struct head *head, int again)
 	return ftruncate(memo->fd, whole) || lseek(memo->fd, whole, SEEK_SET) < 0 ? -1 : 0;
 }
 
-int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
+// Removes the partial memo after a failed write. The run goes on without it.
+static void drop_partial(struct memo *memo)
+{
+	char path[PATH_BYTES];
+	HOLD_LOCK(&memo->lock);
+
+	if (memo->fd >= 0)
+		close(memo->fd);
+	memo->fd = -1;
+	if (!path_of(memo, ".partial", path))
+		unlink(path);
+}
+
+int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source)
 {
 	struct run *run = memo->run;
 	struct timespec clock;
@@ -235,17 +248,18 @@ int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source)
 		return run_fail(run, errno, "the file system to copy from cannot be synced to its disk: %s",
 				strerror(errno));
 	believe(memo, plan);
-	if (describe_root(memo, &head) || load_key(memo, &head))
-		return run_fail(run, errno, "the list of files found equal (%s) cannot be created: %s",
-				run->options->memo_path, strerror(errno));
-	secret_make(&memo->key, head.key, sizeof(head.key));
+	int failed = describe_root(memo, &head) || load_key(memo, &head);
+
+	if (!failed)
+		secret_make(&memo->key, head.key, sizeof(head.key));
 	if (!keeps)
 		return 0;
 	head.id = plan->id;
 	head.attempts = memo->attempt = plan->attempt;
-	if (open_partial(memo, &head, memo->partial.stamps.room && digest_same(memo->partial.id, plan->id)))
-		return run_fail(run, errno, "the list of files found equal (%s) cannot be written: %s",
-				run->options->memo_path, strerror(errno));
+	if (failed || open_partial(memo, &head, memo->partial.stamps.room && digest_same(memo->partial.id, plan->id))) {
+		drop_partial(memo);
+		plan->id = (struct digest){0};
+	}
 	return 0;
 }
 
@@ -302,11 +316,8 @@ static void flush_locked(struct memo *memo)
 	while (at < memo->pending_used) {
 		ssize_t wrote = write(memo->fd, memo->pending + at, memo->pending_used - at);
 
-		if (wrote <= 0) {
-			run_fail(memo->run, wrote ? errno : ENOSPC,
-				 "the list of files found equal cannot be written: %s", strerror(errno));
-			break;
-		}
+		if (wrote <= 0)
+			break; // the next run reads the files whose stamps are missing or torn
 		at += (size_t)wrote;
 	}
 	memo->pending_used = 0;
@@ -349,23 +360,17 @@ int memo_flush(struct memo *memo)
 	}
 	if (run_failed(memo->run))
 		return -1;
-	return fdatasync(memo->fd)
-		   ? run_fail(memo->run, errno, "the list of files found equal cannot be synced to its disk: %s",
-			      strerror(errno))
-		   : 0;
+	if (fdatasync(memo->fd))
+		drop_partial(memo);
+	return 0;
 }
 
-int memo_commit(struct memo *memo)
+void memo_commit(struct memo *memo)
 {
 	char from[PATH_BYTES], to[PATH_BYTES];
-	struct run *run = memo->run;
 
-	if (memo->fd < 0)
-		return 0;
-	if (path_of(memo, ".partial", from) || path_of(memo, "", to) || rename(from, to))
-		return run_fail(run, errno, "the list of files found equal (%s) cannot be saved: %s",
-				run->options->memo_path, strerror(errno));
-	return 0;
+	if (memo->fd >= 0 && (path_of(memo, ".partial", from) || path_of(memo, "", to) || rename(from, to)))
+		drop_partial(memo);
 }
 
 void memo_close(struct memo *memo)

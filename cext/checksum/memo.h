@@ -8,6 +8,7 @@
 //
 // A copying pass writes a *partial* memo. If the pass succeeds, it *commits* that memo, which then is the *kept* memo.
 // The partial memo of an interrupted pass may name files whose data have not reached the target's disk yet.
+// A memo only saves time. If it cannot be written, as on a full disk, the run goes on, and the next run reads more.
 //
 // Why a stamp is proof:
 // - ctime moves with every write, truncate, chmod, chown, link, rename and setxattr, and no call sets it.
@@ -75,8 +76,9 @@ struct memo_plan {
 	struct digest believed; // of the memo to use as proof; 0: none
 	uint8_t attempt, believed_attempts;
 };
-// Begins a memo as the target has planned.
-int memo_begin(struct memo *memo, const struct memo_plan *plan, int is_source);
+// Begins a memo as the target has planned. If it cannot be written, `plan->id` becomes 0: the target then sends a plan
+// by which the source writes none either.
+int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
 void memo_expect(const struct memo *memo, struct digest stamp);
 // The number of the attempt that first noted this stamp; 0: none has.
@@ -90,6 +92,6 @@ int memo_may_note(const struct memo *memo, const struct entry *entry);
 void memo_add(struct memo *memo, const struct buffer *stamps);
 // memo_flush() makes the partial memo durable; memo_commit() then replaces the kept memo with it.
 int memo_flush(struct memo *memo);
-int memo_commit(struct memo *memo);
+void memo_commit(struct memo *memo);
 
 #endif

@@ -78,6 +78,8 @@ int run_stopping(struct run *run)
 	return 1;
 }
 
+#define MOST_REPORT_BYTES (256 << 20) // the file with the findings is in memory
+
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name)
 {
 	char path[PATH_BYTES + NAME_BYTES];
@@ -93,10 +95,12 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 		return;
 	{
 		HOLD_LOCK(&run->lock);
-		wrote = writev(run->options->report_fd, parts, 2);
+		int fd = run->options->report_fd;
+
+		wrote = lseek(fd, 0, SEEK_CUR) < MOST_REPORT_BYTES ? writev(fd, parts, 2) : 0;
 	}
 	if (wrote != (ssize_t)(sizeof(head) + (size_t)length))
-		run_fail(run, wrote < 0 ? errno : ENOSPC, "the temporary file with the differences cannot be written");
+		run_fail(run, ENOMEM, "out of memory for the list of differences");
 }
 
 // Whether `bytes` may pass now; then they are taken. The limiter may go into debt, so that even a large piece passes.

@@ -351,8 +351,10 @@ static int converse(struct source *source)
 			break;
 		case FRAME_COMMIT:
 			source->run.progress->phase = 3;
-			if (memo_flush(&source->memo) || memo_commit(&source->memo) ||
-			    channel_send(&source->channel, FRAME_COMMITTED, NULL))
+			if (memo_flush(&source->memo))
+				return -1;
+			memo_commit(&source->memo);
+			if (channel_send(&source->channel, FRAME_COMMITTED, NULL))
 				return -1;
 			break;
 		case FRAME_BYE:

@@ -342,9 +342,10 @@ static int make_durable(struct target *target)
 	while (!target->committed)
 		if (take_frame(target))
 			return -1;
-	if (target->memo.fd >= 0 && run->progress->dirs_done)
+	if (target->memo.attempt && run->progress->dirs_done) // also if the memo was dropped: its file may be left
 		wait_for_slack(since);
-	return memo_commit(&target->memo);
+	memo_commit(&target->memo);
+	return 0;
 }
 
 static int carry_out(struct target *target, const struct digest theirs[2])

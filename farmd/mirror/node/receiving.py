@@ -88,7 +88,7 @@ class Receiving:
         names = tuple(self._names.pop(order["token"], ()))
         options = Options(
             Path(order["root"]),
-            Path(order["memo"]) if order["memo"] else None,
+            Path(order["memo"]),
             PassMode(order["mode"]),
             Reads(order["reads"]),
             names if order["only"] else None,

@@ -106,8 +106,6 @@ class SecondarySide:
         """The core allows the primary to change this copy, and no snapshot is still being made."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if receiving has stopped, and syncing the received data has failed."""
-        self._lacked_room = False
-        """The last pass or resync has found the disk full."""
         self._is_read_from_disk = False
         """A pass of this resync has read all of an untrusted copy past the page cache."""
         peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
@@ -258,8 +256,6 @@ class SecondarySide:
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
-        if self._lacked_room:  # The memo may be on the full disk, and this pass may remove the files that fill it.
-            order["memo"] = ""
         order["before"] = f"{receiver_folder}/{self._snapshot.before.name}"
         order["name"] = ", ".join(map(str, self._config.paths))
         # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
@@ -328,7 +324,6 @@ class SecondarySide:
             answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             _log.warning("a pass or resync ended early: %s", answer["error"])
             self._make_room_if_full(_own_error(answer))
-        self._lacked_room = says_no_room(_own_error(answer))
         self._say(answer)
         return answer
 

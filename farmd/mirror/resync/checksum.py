@@ -15,7 +15,6 @@ from __future__ import annotations
 import errno
 import os
 import struct
-import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from enum import IntEnum
@@ -177,7 +176,8 @@ class ChecksumRun:
         self._options = options
         self._progress = ffi.new("struct checksum_progress *")
         self._progress.rate_bytes_s = options.rate_bytes_s
-        self._report = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115 (it lives as long as the run)
+        self._report = os.fdopen(os.memfd_create("farmd-findings"), "r+b", buffering=0)
+        """The findings. They are kept in memory, because a run must also work while the disk under /tmp is full."""
 
     def source(self, in_fd: int, out_fd: int) -> PassProgress:
         """Serve the target until it is done. Raises FarmError."""
