@@ -7,12 +7,13 @@
 #include <unistd.h>
 #include "receiver.h"
 
+// Overwrites the start of the flag file, which needs no room: the agent has made that file (see flagfile.py).
 void distrust_copy(const struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;
 	AUTO_CLOSE int fd = folder < 0 ? -1 : openat(folder, "untrusted", O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
 
-	if (fd < 0)
+	if (fd < 0 || pwrite(fd, "yes\n", 4, 0) < 0)
 		return;
 	fsync(fd);
 	fsync(folder);

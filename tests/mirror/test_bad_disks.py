@@ -15,6 +15,7 @@ import pytest
 from farmd.base.handles import scoped
 from farmd.mirror.datapath.covers import BACKING
 from farmd.mirror.datapath.directories import cover_all
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.node.nodejournal import UNTRUSTED
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
@@ -143,7 +144,7 @@ def test_a_target_does_not_blame_its_own_disk_for_an_error_of_the_primary() -> N
         run("xfs_io", "-x", "-c", "shutdown", one.second)
         one.wait("halted", lambda status: status["resync_halted"])
         two.wait("waiting", lambda status: status["role"] == "waiting")
-        assert not (two.state / "m" / UNTRUSTED).exists()
+        assert not FlagFile(two.state / "m" / UNTRUSTED).is_set
 
 
 def _stop_behind_mkdir(pid: int) -> None:

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import WANTED
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
@@ -104,7 +105,7 @@ def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str)
             two.kill()
         one.wait("told of it", lambda status: any(event["type"] == "mirror.alone" for event in status["events"]))
         if "compared" in how:
-            (two.state / "m" / MUST_COMPARE_ALL).touch()
+            FlagFile(two.state / "m" / MUST_COMPARE_ALL).set()
         if how != "receiver killed":
             two.start()
         one.wait_in_sync()

@@ -56,7 +56,16 @@ def test_a_link_in_the_place_of_the_mark_is_a_mark_and_is_not_followed(folder: P
 
     assert (victim.exists(), journal.is_untrusted) == (False, True)
     journal.clear()
-    assert list((folder / RECEIVER_FOLDER).iterdir()) == []
+    assert (victim.exists(), journal.is_untrusted) == (False, False)
+
+
+def test_a_link_where_the_mark_is_prepared_is_not_followed(folder: Path) -> None:
+    victim = folder / "nologin"
+    (folder / f"{UNTRUSTED}.new").symlink_to(victim)
+
+    NodeJournal(folder, bytes(16)).distrust()
+
+    assert not victim.exists()
 
 
 def _link(path: Path, raw_disk: Path) -> None:

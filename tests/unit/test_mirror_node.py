@@ -84,17 +84,18 @@ def _agent(folder: Path) -> Agent:
 
 
 def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path: Path) -> None:
-    (tmp_path / "register.new").symlink_to("/dev/full")
+    RecordFile(tmp_path / "record").close()  # The record gets its room before the disk is full.
+    full = patch("farmd.base.slots.write_all", side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
     claim = Claim(Generation(0, 0), Generation(1, 1), ClaimReason.ALONE)
     cause = f"its file {tmp_path}/register cannot be written: No space left on device. Make room on its file system"
 
     async def check() -> None:
-        agent = _agent(tmp_path)
-        await agent.questions.ask(ClaimRegister(claim, ordered=False))
-        agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node serves no more", {}))
-        await agent.questions.ask(ReadRegister())
-        assert cause in _trouble(agent, connected=False)
-        (tmp_path / "register.new").unlink()
+        with full:
+            agent = _agent(tmp_path)
+            await agent.questions.ask(ClaimRegister(claim, ordered=False))
+            agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node serves no more", {}))
+            await agent.questions.ask(ReadRegister())
+            assert cause in _trouble(agent, connected=False)
         await agent.questions.ask(ReadRegister())
         assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
         assert "promote the other node" in _trouble(agent, connected=True)

@@ -26,12 +26,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.mounttable import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.datapath import directoryidentity
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.inuse import users
 from farmd.mirror.datapath.kernelmounts import (
     FILE_SYSTEM,
@@ -52,9 +52,9 @@ APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 BYPASSED = "bypassed"
-"""This file in the mirror's folder names a directory that something has used without the mirror.
+"""This flag file in the mirror's folder names a directory that something has used without the mirror.
 
-It stays until this copy is promoted, or a resync has overwritten it.
+It stays set until this copy is promoted, or a resync has overwritten it.
 """
 
 
@@ -114,10 +114,10 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 
 
 def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
-    """Make the file BYPASSED, and return the refusal. The programs may have ended when the agent starts next."""
-    with suppress(OSError):  # as on a full disk; the refusal matters more
-        if not (folder / BYPASSED).exists():
-            replace_file(folder / BYPASSED, os.fsencode(path))
+    """Set the flag BYPASSED, and return the refusal. The programs may have ended when the agent starts next."""
+    with suppress(OSError):  # The disk of `folder` has failed. The refusal matters more.
+        if not (flag := FlagFile(folder / BYPASSED)).is_set:
+            flag.set(os.fsencode(path))
     cause = f"these use the backing directory without the mirror, and might write there: {some_of(programs)}"
     return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 

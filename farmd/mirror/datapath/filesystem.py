@@ -368,7 +368,7 @@ def receive(
 
     Returns an errno and a reason, or 0 and "" if nothing failed.
 
-    The stream ends if it touches what `excluded` names. If this node's disk fails a write, the file `untrusted` is made
+    The stream ends if it touches what `excluded` names. If this node's disk fails a write, the flag `untrusted` is set
     in `receiver_folder` before the primary is told.
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """

@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 
 from farmd.base.clock import boot_ns
-from farmd.base.durable import replace_file
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
-from farmd.mirror.node import disk
-from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
+from farmd.mirror.node import disk, lastverify
+from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL, UNTRUSTED
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.nodes import NodeId
@@ -40,18 +40,20 @@ class AgentFiles:
             covers.refuse_if_cover_moved(folder, each)
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
-        if holds_copy and ((folder / covers.BYPASSED).exists() or not all(map(covers.is_covered, config.paths))):
+        self.receiver_folder = disk.open_receiver_folder(folder)
+        """What the receiving process may write besides the copy."""
+        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, lastverify.FILE):
+            FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
+        if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
             # disk is mounted over the cover (`nofail`), and a database starts there. 3. The agent covers it again. No
             # log names what the database has written.
-            replace_file(folder / MUST_COMPARE_ALL, b"")
+            FlagFile(folder / MUST_COMPARE_ALL).set()
         if not holds_copy:
             directories.refuse_subvolumes(config)
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
             """The backing directory, or one root over several of them."""
-            self.receiver_folder = disk.open_receiver_folder(folder)
-            """What the receiving process may write besides the copy."""
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
 

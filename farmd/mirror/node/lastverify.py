@@ -4,51 +4,78 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
+import logging
 from pathlib import Path
 
-from farmd.base.durable import replace_file
+from farmd.base.errors import reason
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.generation import History
 
 _KIND = "verified"
 FILE = "verified"
-"""This file in the mirror's folder keeps the finding over a restart."""
+"""This flag file in the mirror's folder is set while there is a finding. Its detail is the finding."""
+_log = logging.getLogger(__name__)
 
 
 class LastVerify:
     """The finding of the last verify on either node."""
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
-        self._config, self._peer, self._file = config, peer, folder / FILE
+        self._config, self._peer, self._flag = config, peer, FlagFile(folder / FILE)
         self.differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""
-        with suppress(OSError, ValueError, LookupError):
-            self._read(json.loads(self._file.read_bytes()))
+        self._is_damaged = False
+        """The flag is set, but its finding cannot be read. That counts as one difference."""
+        if finding := self._flag.detail:
+            self._read(json.loads(finding))
+        elif self._flag.is_set:
+            self.differences, self._is_damaged = 1, True
         peer.handlers[_KIND] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
         """Keep what this primary's verify or full comparison has found, even an unfinished verify. Tell the peer."""
-        message: Message = {KIND: _KIND, "differences": differences, "not_compared": not_compared}
-        message["unreadable_on"] = self._config.node if has_disk_errors else 0
-        self._take(message)
-        self._peer.say(message)
+        self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
+        self._unreadable_on = self._config.node if has_disk_errors else 0
+        self._peer.say(self._message())
+        try:
+            self._save()
+        except OSError as error:  # The peer has the doubted copy, and keeps the finding, too.
+            _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
+
+    def remind_peer(self) -> None:
+        """Tell the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
+        if (self.differences or self._not_compared) and not self._is_damaged:
+            self._peer.say(self._message())
 
     def _take(self, message: Message) -> None:
+        """Keep the primary's finding. Disconnect if it cannot be written: after a restart this node would not know it.
+
+        The primary then goes on alone, so this copy does not count as in sync.
+        """
         self._read(message)
-        with suppress(OSError):  # as on a full disk; this run still knows the finding
-            if self.differences or self._not_compared:
-                replace_file(self._file, json.dumps(message).encode())
-            else:
-                self._file.unlink()
+        try:
+            self._save()
+        except OSError as error:
+            self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
+
+    def _save(self) -> None:
+        if self.differences or self._not_compared:
+            self._flag.set(json.dumps(self._message()).encode())
+        else:
+            self._flag.clear()
+
+    def _message(self) -> Message:
+        counts = {"differences": self.differences, "not_compared": self._not_compared}
+        return {KIND: _KIND, **counts, "unreadable_on": self._unreadable_on}
 
     def _read(self, message: Message) -> None:
         self.differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
-        self._unreadable_on = int(message["unreadable_on"])
+        self._unreadable_on, self._is_damaged = int(message["unreadable_on"]), False
 
     def doubts_this_copy(self, history: History) -> bool:
         """Whether this copy differs from the one that programs have used last, and that one could be read."""
@@ -71,6 +98,8 @@ class LastVerify:
             return ""
         found = f"the last verify found {self.differences} differences"
         found += f", and could not compare {self._not_compared} names" * bool(self._not_compared)
+        if self._is_damaged:
+            found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which copy is right: --repair and resync overwrite the secondary's"

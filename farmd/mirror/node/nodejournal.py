@@ -12,7 +12,7 @@ import hashlib
 import json
 import os
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
@@ -22,14 +22,15 @@ from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
 from farmd.mirror.datapath.covers import BYPASSED
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 
 FILE = "journal"
 MUST_COMPARE_ALL = "repairing"
-"""While this file exists, the next resync must compare everything.
+"""While this flag is set, the next resync must compare everything.
 
-The agent makes it in four cases:
+The agent sets it in four cases:
 
 - during a repair, because no log names half-repaired files;
 - at its start, if the backing directory was not covered, so that programs could write there;
@@ -37,9 +38,9 @@ The agent makes it in four cases:
 - in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
 """
 UNTRUSTED = "receiver/untrusted"
-"""This file says that the copy's disk has failed a read or a write.
+"""This flag says that the copy's disk has failed a read or a write.
 
-The agent or the receiving process (`cext/mirror/syncs.c`) makes it. It is removed when a resync has read the whole copy
+The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
 from the disk and made it equal.
 """
 
@@ -55,6 +56,8 @@ class NodeJournal:
         """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
+        self._untrusted, self._bypassed = FlagFile(folder / UNTRUSTED), FlagFile(folder / BYPASSED)
+        self._compare_all = FlagFile(folder / MUST_COMPARE_ALL)
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
         self.has_unsynced_data = False
@@ -63,7 +66,7 @@ class NodeJournal:
         self._syncing = threading.Lock()
         """One thread syncs at a time. Linux reports a failure only once, so the next thread must find the flag set."""
         self._has_failed = False
-        """Says what the file UNTRUSTED says, also if there was no room to make that file."""
+        """Says what the flag UNTRUSTED says, also if the disk has failed to write that flag."""
         self._has_failed_anew = False
         """The disk has failed a write since `watch_disk`."""
         if root >= 0:
@@ -97,21 +100,19 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Begin an empty journal and remove the flag files: both copies are equal."""
+        """Begin an empty journal and clear the flags: both copies are equal."""
         clear(self.path, self.owner)
         self.has_unsynced_data = False
         self.clear_must_compare_all()
         self.forget_bypass()
         self._has_failed = self._has_failed_anew = False
-        if os.path.lexists(self._untrusted):
-            self._untrusted.unlink()
-            sync_folder(self._untrusted.parent)
+        self._untrusted.clear()
 
     def sync(self, *, ends_resync: bool = False) -> None:
         """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
 
         With `ends_resync` it also raises for an earlier failure that the resync has not mended. Otherwise: 1. a resync
-        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends, and removes the flag.
+        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends, and clears the flag.
         """
         with self._syncing:
             try:
@@ -125,29 +126,26 @@ class NodeJournal:
     def distrust(self) -> None:
         """Flag the copy as untrusted: its disk failed a read or write. The checksum engine's memos are deleted."""
         self._has_failed = self._has_failed_anew = True
-        with suppress(FileExistsError):  # Any file of that name counts. Do not open it: the receiver may be hostile.
-            os.mknod(self._untrusted)
-        for memo in self._untrusted.parent.glob("checksum*"):
+        self._untrusted.set()
+        for memo in self._untrusted.path.parent.glob("checksum*"):
             memo.unlink()
-        sync_folder(self._untrusted.parent)
+        sync_folder(self._untrusted.path.parent)
 
     @property
     def is_untrusted(self) -> bool:
         """Whether the disk may lack data that the page cache shows."""
-        return self._has_failed or os.path.lexists(self._untrusted)
+        return self._has_failed or self._untrusted.is_set
 
     @property
     def bypassed(self) -> str:
         """The directory that something has used without the mirror; "" if there is none."""
-        with suppress(FileNotFoundError):
-            return os.fsdecode(self.path.with_name(BYPASSED).read_bytes())
-        return ""
+        if not self._bypassed.is_set:
+            return ""
+        return os.fsdecode(self._bypassed.detail) or "a replicated directory"  # A damaged flag names none.
 
     def forget_bypass(self) -> None:
-        """Remove the file BYPASSED: what was written there counts as the mirror's data now, or is overwritten."""
-        with suppress(FileNotFoundError):
-            self.path.with_name(BYPASSED).unlink()
-            sync_folder(self.path.parent)
+        """Clear the flag BYPASSED: what was written there counts as the mirror's data now, or is overwritten."""
+        self._bypassed.clear()
 
     def mark_everything(self) -> None:
         """Begin a journal that says "everything": the next resync must compare all of both copies."""
@@ -156,15 +154,12 @@ class NodeJournal:
         self.clear_must_compare_all()
 
     def set_must_compare_all(self) -> None:
-        """Make the file MUST_COMPARE_ALL: the journal lacks some differences, for example during a repair."""
-        self._compare_all_mark.touch()
-        sync_folder(self.path.parent)
+        """Set the flag MUST_COMPARE_ALL: the journal lacks some differences, for example during a repair."""
+        self._compare_all.set()
 
     def clear_must_compare_all(self) -> None:
         """The repair is complete, or the journal now says "everything"."""
-        if self.must_compare_all:
-            self._compare_all_mark.unlink()
-            sync_folder(self.path.parent)
+        self._compare_all.clear()
 
     def mark_unsynced_data(self) -> None:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
@@ -184,16 +179,8 @@ class NodeJournal:
 
     @property
     def must_compare_all(self) -> bool:
-        """Whether the file MUST_COMPARE_ALL exists: a repair runs, or a comparison of everything is still due."""
-        return self._compare_all_mark.exists()
-
-    @property
-    def _untrusted(self) -> Path:
-        return self.path.parent / UNTRUSTED
-
-    @property
-    def _compare_all_mark(self) -> Path:
-        return self.path.with_name(MUST_COMPARE_ALL)
+        """Whether the flag MUST_COMPARE_ALL is set: a repair runs, or a comparison of everything is still due."""
+        return self._compare_all.is_set
 
     def paths_that_differ(self, root: int) -> Meta:
         """The paths at which this copy may differ. This may have to search the whole copy."""

@@ -306,7 +306,7 @@ class PrimarySide:
     async def mark_everything(self) -> None:
         """Let the activity log say "everything": the next resync must compare all of both copies."""
         if self._mounted:
-            # The file MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
+            # The flag MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
             self._journal.set_must_compare_all()
             await self._data_path().do("log", everything=True)

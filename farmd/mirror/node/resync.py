@@ -173,6 +173,7 @@ class Resync:
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
+        self.last_verify.remind_peer()  # A resync from the log does not mend what a verify has found.
         if not await primary.log_says_everything():
             try:
                 await self._from_log(primary, epoch)
@@ -227,7 +228,8 @@ class Resync:
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
             cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be frozen"
-            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}") from error
+            room = f"Also see that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
+            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}. {room}") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
