@@ -13,11 +13,12 @@ from scapy.layers.inet6 import IPv6
 from scapy.packet import Packet
 
 from farmd.cluster.engine import broadcast, transport
-from farmd.cluster.protocol.commands import PeerStatus
+from farmd.cluster.protocol.commands import PeerStatus, Send
 from farmd.cluster.protocol.peers import Peer
 from farmd.host.addresses import interface_of
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_BALLOT
+from tests.unit.playbook import N0, N2, Playbook, ballot
 
 S = 1_000_000_000
 
@@ -55,6 +56,18 @@ def test_a_peer_that_does_not_hear_us_is_tried_on_both_ways_for_a_while() -> Non
     assert not is_astray(12.1)
     peer.mutual_ns = -100 * S
     assert not peer.is_astray(100 * S, S // 4, 0), "it is off"
+
+
+def test_a_peer_that_names_only_an_old_heartbeat_gets_broadcast_frames_before_the_lease_ends() -> None:
+    """N0 still says that it hears us, but it has got nothing new. N2 is always one heartbeat behind, which is normal."""
+    play = Playbook().serving().steady(11_000, ballot(1), N0, N2)
+    last = play.wait(100).heartbeat().seq
+    astray = []
+    for behind in range(last - 1, last + 2):
+        play.hear(N0, ballot(1), echo=last, clear=True, started=True, leased=True)
+        play.hear(N2, ballot(1), echo=behind, clear=True, started=True, leased=True)
+        astray += [one.astray for one in play.wait(100).did if isinstance(one, Send)]
+    assert astray == [set(), set(), {N0}]
 
 
 def test_who_is_robbed_for_long_is_named() -> None:

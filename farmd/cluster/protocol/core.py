@@ -62,7 +62,6 @@ from farmd.cluster.protocol.messages import (
     ClusterMessage,
     Fetch,
     Goodbye,
-    Heard,
     Heartbeat,
     PreVote,
     PreVoteReply,
@@ -71,7 +70,7 @@ from farmd.cluster.protocol.messages import (
     Start,
 )
 from farmd.cluster.protocol.offering import offer, withdraw
-from farmd.cluster.protocol.peers import Peer, boot_tag
+from farmd.cluster.protocol.peers import Peer
 from farmd.cluster.protocol.replaying import replay_later
 from farmd.cluster.protocol.requests import Leave, Request
 from farmd.cluster.protocol.serving import (
@@ -325,7 +324,7 @@ class Node:
             self._election.step(now_ns)
         state.know(heartbeat.ballot)
         same = heartbeat.ballot == state.view.ballot
-        mine = self._mine(heartbeat)
+        mine = peer.says_of(state.me, state.boot)
         if mine is not None:
             peer.in_contact(now_ns, state.contact_ns)
             if same and mine.supported:
@@ -345,11 +344,6 @@ class Node:
             bring_up(state, now_ns, peer)
         if not heartbeat.holding:
             check_settled(state, now_ns)
-
-    def _mine(self, heartbeat: Heartbeat) -> Heard | None:
-        """What the sender says about this very incarnation; None if it does not hear us."""
-        tag = boot_tag(self._state.boot)
-        return next((one for one in heartbeat.heard if one.node == self._state.me and one.boot_tag == tag), None)
 
     def _on_propose(self, now_ns: int, sender: NodeId, proposal: Propose) -> None:
         state = self._state

@@ -95,6 +95,10 @@ class Lease:
         if len(self._sent) > _KEPT_SENDS:
             del self._sent[next(iter(self._sent))]
 
+    def sent_ns(self, seq: int) -> int | None:
+        """When heartbeat `seq` was sent; None if it is not among the last ones."""
+        return self._sent.get(seq)
+
     def echoed(self, now_ns: int, voter: NodeId, seq: int, clear: bool) -> bool:
         """A voter echoed `seq` under our view; True if the deadline moved or became proven.
 

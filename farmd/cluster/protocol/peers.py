@@ -100,15 +100,21 @@ class Peer:
             self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else now_ns
         self.mutual_ns = now_ns
 
-    def is_astray(self, now_ns: int, gap_ns: int, since_ns: int) -> bool:
-        """Whether our datagrams may go astray: the peer is `deaf`, or has not said for `gap_ns` that it hears us.
+    def says_of(self, node: NodeId, boot: BootId) -> Heard | None:
+        """What its newest heartbeat says about that incarnation of `node`; None if it does not hear that one."""
+        heard, tag = () if self.last is None else self.last.heard, boot_tag(boot)
+        return next((one for one in heard if one.node == node and one.boot_tag == tag), None)
 
+    def is_astray(self, now_ns: int, gap_ns: int, since_ns: int, *, misses_ours: bool = False) -> bool:
+        """Whether our datagrams may go astray.
+
+        They may if the peer is `deaf`, has not said for `gap_ns` that it hears us, or misses our latest heartbeats.
         A host that claims the peer's address, or sends from its MAC address, gets the frames that are meant for the
         peer. We stop trying when the peer has been silent for long, counted from `since_ns` at the earliest.
         """
         silent_ns = now_ns - max(self.mutual_ns, since_ns)
         deaf = self.last is not None and self.last.deaf
-        if (deaf or gap_ns < silent_ns) and silent_ns < _SEARCH_NS and not self.left:
+        if (deaf or misses_ours or gap_ns < silent_ns) and silent_ns < _SEARCH_NS and not self.left:
             self.astray_ns = now_ns
         return now_ns - self.astray_ns < _DETOUR_NS
 

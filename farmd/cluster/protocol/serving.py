@@ -57,11 +57,23 @@ def beat(state: State, now_ns: int, to: NodeId | None = None) -> None:
         heard=tuple(one for one in heard if one is not None),
         config_ids=state.offers(),
     )
-    gap_ns = state.heartbeat_ns * 3 // 2
-    astray = (peer.id for peer in state.peers.values() if peer.is_astray(now_ns, gap_ns, state.born_ns))
+    astray = (peer.id for peer in state.peers.values() if _is_astray(state, now_ns, peer))
     state.out.append(Send(to, message, frozenset(astray)))
     if state.voting:
         echo(state, now_ns, state.me, state.seq, state.clear)
+
+
+def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
+    """Whether `peer` needs broadcast frames, because ordinary frames may not reach it.
+
+    A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
+    we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot
+    the peer may name an old heartbeat although it gets the new ones (`Peer.heard`).
+    """
+    mine = peer.says_of(state.me, state.boot) if peer.ballot == state.view.ballot else None
+    sent_ns = None if mine is None else state.lease.sent_ns(mine.seq)
+    misses_ours = sent_ns is not None and now_ns - sent_ns > state.heartbeat_ns * 5 // 2
+    return peer.is_astray(now_ns, state.heartbeat_ns * 3 // 2, state.born_ns, misses_ours=misses_ours)
 
 
 def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> None:
