@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -18,6 +19,7 @@ from farmd.cluster.protocol.peers import Peer
 from farmd.host.addresses import interface_of
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_BALLOT
+from tests.unit.namespaces import Namespace
 from tests.unit.playbook import N0, N2, Playbook, ballot
 
 S = 1_000_000_000
@@ -108,3 +110,20 @@ def test_a_pulled_cable_is_no_theft() -> None:
 def test_the_engine_ignores_what_icmp_says_of_a_paths_mtu() -> None:
     with transport._open("127.0.0.1", 0) as own:
         assert own.getsockopt(socket.IPPROTO_IP, 10) == 5, "IP_MTU_DISCOVER is IP_PMTUDISC_OMIT"
+
+
+@pytest.mark.root
+def test_datagrams_for_servers_that_are_off_leave_room_for_heartbeats_to_a_live_one() -> None:
+    """Nobody answers ARP for 10.1.0.3 to 10.1.0.9, so their datagrams wait in the kernel."""
+    with Namespace() as here, Namespace() as live:
+        here.wire("eth0", live, "eth0")
+        here.ip("addr add 10.1.0.1/24 dev eth0")
+        live.ip("addr add 10.1.0.2/24 dev eth0")
+        with here.run(transport._open, "10.1.0.1", 4804) as own, live.run(transport._open, "10.1.0.2", 4804) as peer:
+            for number in range(3, 10):
+                for _ in range(1000):
+                    with suppress(BlockingIOError):
+                        own.sendto(bytes(62), (f"10.1.0.{number}", 4804))
+            own.sendto(b"heartbeat", ("10.1.0.2", 4804))
+            peer.settimeout(5)
+            assert peer.recv(100) == b"heartbeat"

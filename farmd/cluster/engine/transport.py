@@ -24,10 +24,15 @@ from farmd.config.farmconfig import ClusterConfig
 from farmd.model.nodes import NodeId
 
 _RECEIVE_BUFFER = 1 << 20
+_SEND_BUFFER = 1 << 24
+"""Datagrams for a server that does not answer ARP wait in the kernel, and take room in the socket's send buffer. The
+kernel keeps about 200 KiB for each such server, which is the usual size of the whole buffer. Replayed heartbeats of a
+server that is off make us send that much in challenges. There must still be room for heartbeats to the other servers."""
 _LARGEST_DATAGRAM = 65535
 _DSCP_CS6 = 0xC0
 """Network control (RFC 2474): switches that know priorities let heartbeats pass before the flood."""
 _SO_PRIORITY = 6
+_SO_SNDBUFFORCE = 32
 _IP_FREEBIND, _IPV6_FREEBIND = 15, 78
 _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT = 10, 5
 """From linux/in.h and linux/in6.h; Python does not name them."""
@@ -189,6 +194,10 @@ def _open(address: str, port: int) -> socket.socket:
     own = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+        try:
+            own.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)
+        except PermissionError:  # Without CAP_NET_ADMIN, net.core.wmem_max limits the size.
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         own.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, _SO_PRIORITY)
         # The address may come later than we do (a slow link at boot): that is a silent network, not a reason to fail.
         if family == socket.AF_INET6:
