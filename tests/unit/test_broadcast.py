@@ -72,30 +72,38 @@ def test_a_peer_that_names_only_an_old_heartbeat_gets_broadcast_frames_before_th
     assert astray == [set(), set(), {N0}]
 
 
-def test_who_is_robbed_for_long_is_named() -> None:
-    """One detour may be due to a pause of that server. It hears us in the second one, too, so it does run."""
+def detours(*spans_s: tuple[float, float], nodes: tuple[int, ...] = (1,)) -> broadcast.Thefts:
+    """What the engine has noted by the end of the last span, if `nodes` got broadcast frames during each span."""
     thefts = broadcast.Thefts()
+    for tenth in range(int(spans_s[-1][1] * 10)):
+        is_on = any(began_s <= tenth / 10 < ended_s for began_s, ended_s in spans_s)
+        thefts.note(tenth * S // 10, frozenset(map(NodeId, nodes if is_on else ())))
+    return thefts
 
-    def warned(until_s: int, heard_s: int, up_s: int = 0) -> bool:
-        peer = PeerStatus(NodeId(1), MemberState.UP, up_s * S, heard_s * S, None, NO_BALLOT, True, 0, 0, (), b"")
-        return any("frames for node1 go to" in one for one in thefts.warnings(until_s * S, "node{}".format, [peer]))
 
-    for at_s in range(0, 100, 5):
-        thefts.note(at_s * S // 10, {NodeId(1)})
-    assert not warned(10, 10)
-    for at_s in range(100, 150, 5):
-        thefts.note(at_s * S // 10, {NodeId(1)})
-    assert warned(15, 15)
-    assert not warned(15, 3), "it is off"
-    assert not warned(15, 15, 12), "it was off, and is back"
-    assert not warned(17, 17), "it is over"
+def warned(thefts: broadcast.Thefts, now_s: int, heard_s: int, up_s: int = 0) -> bool:
+    peer = PeerStatus(NodeId(1), MemberState.UP, up_s * S, heard_s * S, None, NO_BALLOT, True, 0, 0, (), b"")
+    return any("frames for node1 " in one for one in thefts.warnings(now_s * S, "node{}".format, [peer]))
+
+
+def test_who_needs_one_detour_right_after_another_is_named() -> None:
+    assert not warned(detours((0, 10)), 10, 10), "one detour may be due to a pause of that server"
+    thefts = detours((0, 10), (10.3, 15))
+    assert warned(thefts, 15, 15)
+    assert not warned(thefts, 15, 3), "it is off"
+    assert not warned(thefts, 15, 15, 12), "it was off, and is back"
+    assert not warned(thefts, 22, 22), "it is over"
+    assert not warned(detours((0, 10), (12, 15)), 15, 15), "two pauses"
+
+
+def test_a_late_start_and_a_late_heartbeat_are_no_theft() -> None:
+    """node1 joins at 3 s. Its heartbeat is late at 9 s, which prolongs the detour of its start until 19 s."""
+    assert not warned(detours((0, 18)), 18, 18, 3)
 
 
 def test_a_pulled_cable_is_no_theft() -> None:
     """node1 is heard by the second network only. That makes node2 ask for broadcast frames, too."""
-    thefts = broadcast.Thefts()
-    for at_s in range(0, 301, 5):
-        thefts.note(at_s * S // 10, {NodeId(1), NodeId(2)})
+    thefts = detours((0, 22), (22.3, 30), nodes=(1, 2))
 
     def warnings(state: MemberState, since_s: int) -> int:
         other = PeerStatus(NodeId(2), MemberState.UP, 0, 30 * S, None, NO_BALLOT, True, 0, 0, (), b"")

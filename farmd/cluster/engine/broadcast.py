@@ -26,42 +26,48 @@ _UDP = 17
 _CLASS = 0xC0
 """The traffic class that `farmd.cluster.engine.transport` gives all heartbeats."""
 _HOPS = 1
-_LONG_NS, _BREAK_NS = 10_000_000_000, 1_000_000_000
-"""A *detour*: a member gets broadcast frames. It ends ten seconds after its last reason, so only a longer one shows a
-theft. After a break of a second it counts as a new detour."""
+_DETOUR_NS, _SOON_NS = 10_000_000_000, 1_000_000_000
+"""A *detour* is a time in which a member gets broadcast frames. It ends ten seconds after its last reason."""
 
 
 class Thefts:
-    """Tracks members that get broadcast frames: briefly after a pause, for long if another host steals their frames."""
+    """Tells from the detours whether another host steals a member's frames.
+
+    A long detour proves nothing: each late heartbeat of a busy server prolongs it. In a theft the broadcast frames
+    arrive, so the detour ends. Then the member misses our heartbeats again, and the next detour begins within a second.
+    """
 
     def __init__(self) -> None:
-        self._seen_ns: dict[NodeId, tuple[int, int]] = {}
-        """When the detour began, and when there was reason for it last."""
+        self._astray: frozenset[NodeId] = frozenset()
+        self._ended_ns: dict[NodeId, int] = {}
+        """When the member's last detour ended."""
+        self._again_ns: dict[NodeId, int] = {}
+        """When a detour last began within a second after the end of the one before."""
 
-    def note(self, now_ns: int, astray: Iterable[NodeId]) -> None:
-        """These members get broadcast frames now."""
-        for node in astray:
-            began_ns, last_ns = self._seen_ns.get(node, (now_ns, now_ns))
-            self._seen_ns[node] = (now_ns if now_ns - last_ns > _BREAK_NS else began_ns, now_ns)
+    def note(self, now_ns: int, astray: frozenset[NodeId]) -> None:
+        """These members get broadcast frames now, and no others."""
+        self._ended_ns |= dict.fromkeys(self._astray - astray, now_ns)
+        for node in (astray - self._astray) & self._ended_ns.keys():
+            if now_ns - self._ended_ns[node] < _SOON_NS:
+                self._again_ns[node] = now_ns
+        self._astray = astray
 
     def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[str, ...]:
-        """Warn of each member that is heard, but has needed broadcast frames for longer than a pause explains.
+        """Warn of each member that is heard, but has lately needed one detour right after another.
 
-        An unfit member explains them, too. Its heartbeats may come by a second network only, and then the members that
-        hear them ask for broadcast frames as well. So the time counts from the last change of any member's state.
+        A member that starts, fails or is unfit explains detours, also those of other members. So there is no warning
+        while a member is unfit, and a detour counts only if it began after the last change of any member's state.
         """
         peers = tuple(peers)
         if any(peer.state is MemberState.UNFIT for peer in peers):
             return ()
-        calm_ns = max((peer.since_ns for peer in peers), default=0)
+        since_ns = max([now_ns - _DETOUR_NS - _SOON_NS, *(peer.since_ns for peer in peers)])
         return tuple(
-            f"frames for {name(peer.node)} go to another host, which sends from its MAC address, or says that it has "
-            "its address. Find out which port of the switch that host is at. If instead a cable has just failed "
-            "several times, this warning ends within ten seconds"
+            f"frames for {name(peer.node)} seem to go to another host, which sends from its MAC address, or says that "
+            "it has its address. Find out which port of the switch that host is at. If the cause was only a loose "
+            "cable or a busy server, this warning ends after about ten seconds"
             for peer in peers
-            for began_ns, last_ns in (self._seen_ns.get(peer.node, (now_ns, now_ns)),)
-            if now_ns - last_ns < _BREAK_NS < now_ns - max(began_ns, calm_ns) - _LONG_NS
-            and now_ns - (peer.last_heard_ns or 0) < _BREAK_NS
+            if self._again_ns.get(peer.node, since_ns) > since_ns and now_ns - (peer.last_heard_ns or 0) < _SOON_NS
         )
 
 
