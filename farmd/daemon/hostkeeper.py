@@ -73,7 +73,8 @@ class HostKeeper(Part):
         self._filter = filter_
         self._facts = {one.name: one for one in facts}
         self._engine = engine
-        self._rivals = Rivals(self._config, facts, engine, tell)
+        self._rivals = Rivals(config, facts, engine, tell)
+        self._rivals.config = self._config
         self._unserved = UnservedRules(config, filter_, engine, listeners, tell)
         self._tell = tell
         self.follow: Callable[[], None] | None = None
@@ -129,8 +130,7 @@ class HostKeeper(Part):
             services.append(ServiceData(rule=rule.name, served=not why, why=why))
         found = [(self._isolation, self._remedy)] if self._isolation else []
         found += [(fault.text, fault.remedy) for fault in self._answers.faults]
-        step = "Find that host by its MAC address in the switch's table"
-        found += [(self._rivals.sentence(rival), step) for rival in rivals]
+        found += [(self._rivals.sentence(rival), self._rivals.next_step(rival)) for rival in rivals]
         found += [(self._nothing_on(untold), START)] if untold else []
         if self._trouble is not None:
             found.append((f"{self._trouble.subject}: {self._trouble.cause}", self._trouble.next_step))

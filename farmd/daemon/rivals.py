@@ -63,8 +63,10 @@ class Rivals:
     def __init__(
         self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, tell: TellEvent
     ) -> None:
+        """`config` has the usual virtual MAC."""
         self.config = config
-        """The configuration, with the virtual MAC that is in use now."""
+        """The configuration. The host's keeper replaces it, so that it has the virtual MAC that is in use now."""
+        self._spare_mac = config.spare_mac
         self._links = tuple(links)
         self._engine = engine
         self._tell = tell
@@ -102,8 +104,11 @@ class Rivals:
             found, stolen = claims.heard(self._claim_ears, config, [link.mac for link in self._links])
             self._defend(stolen)
             if found:
+                # A claim for the spare MAC may be a peer's that has moved there. If every node that has not moved
+                # contradicted it, neighbours would be sent back to an address that does not reach that peer.
+                may_be_a_move = all(mac == self._spare_mac for _, mac in found)
                 with suppress(FarmError):
-                    await self._engine.ask("announce", claimed=True)
+                    await self._engine.ask("announce", claimed=True, spokesman_only=may_be_a_move)
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             found = self._believe(found) if config.delivery is not Delivery.DIRECTED else set()
             with suppress(FarmError):
@@ -150,6 +155,19 @@ class Rivals:
     def sentence(self, claim: claims.Claim) -> str:
         """The sentence that tells people about `claim`."""
         address, mac = claim
+        if self._is_for_unused_mac(claim):
+            return f"{address} was announced at {mac.hex(':')}, the farm's virtual MAC that this node does not use now"
         if address in self.config.vips:
             return f"another host has {address}, too, and takes clients: {mac.hex(':')}"
         return f"another host has this server's own address {address}: {mac.hex(':')}"
+
+    def next_step(self, claim: claims.Claim) -> str:
+        """What people can do about `claim`."""
+        if self._is_for_unused_mac(claim):
+            return "Check that farmd runs on every node. If it does, look for a host that forges such announcements"
+        return "Find that host by its MAC address in the switch's table"
+
+    def _is_for_unused_mac(self, claim: claims.Claim) -> bool:
+        """Such a claim may be a node's: while its farmd is away, its engine does not learn that the VIPs have moved."""
+        address, mac = claim
+        return address in self.config.vips and mac == self.config.spare_mac

@@ -3,15 +3,20 @@
 
 from __future__ import annotations
 
+import sys
+import time
+
 import pytest
 
 from farmd.config.farmconfig import Delivery
 from farmd.lab.farm import Farm
-from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6
+from farmd.lab.netns import ProcessRole
+from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.test_delivery import counted, url_of
 from tests.lab.test_faults import NODES
+from tests.lab.test_host import ANNOUNCE, FORGE, on
 from tests.lab.traffic import PATIENCE_S, curl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -66,3 +71,18 @@ def test_a_vip_that_a_reload_adds_is_taken_over(make_farm: MakeFarm) -> None:
     now = farm.lab.plan.virtual_mac
     farm.wait("client1 knows the new VIP", lambda: known_mac(farm, "client1", NEW_VIP) == now, seconds=10)
     assert curl(farm, "client1", f"http://{NEW_VIP}:{PORT_BY_CONNECTION}/")[0] == 0
+
+
+def test_neighbours_are_corrected_while_the_lowest_nodes_farmd_is_stopped(make_farm: MakeFarm) -> None:
+    """That node's engine still speaks for the farm, but nobody tells it of a claim or of a move."""
+    farm = make_farm()
+    time.sleep(2)  # The announcements of the first view are over by then.
+    farm.lab.freeze("node1", [ProcessRole.DAEMON])
+    believe(farm, "client1", VIP, OLD_SERVER)
+    on(farm, "client2", sys.executable, "-c", ANNOUNCE, OLD_SERVER.hex(), str(VIP))
+    farm.wait("the claim is answered", lambda: known_mac(farm, "client1", VIP) == VIRTUAL_MAC, seconds=4)
+    time.sleep(2)  # The rounds of that answer must not announce the move.
+    on(farm, "client2", sys.executable, "-c", FORGE, VIRTUAL_MAC.hex())
+    spare = VIRTUAL_MAC[:5] + bytes([VIRTUAL_MAC[5] ^ 1])
+    farm.wait("the move is announced", lambda: known_mac(farm, "client1", VIP) == spare, seconds=7)
+    farm.lab.thaw("node1")

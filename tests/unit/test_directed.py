@@ -316,3 +316,16 @@ def test_neighbours_are_reminded_of_the_virtual_mac_alone(monkeypatch: pytest.Mo
     assert asyncio.run(run(Announcer(places, lambda: True, lambda: True))) > 1
     assert asyncio.run(run(Announcer(places, lambda: True, lambda: False))) == 0
     assert asyncio.run(run(Announcer(replace(places, virtual_mac=None), lambda: True, lambda: True))) == 0
+
+
+@pytest.mark.parametrize(
+    ("virtual_mac", "spokesman_only", "answers"), [(MAC2, False, True), (MAC2, True, False), (None, False, False)]
+)
+def test_a_node_that_is_not_the_spokesman_answers_a_claim_only_with_a_virtual_mac(
+    monkeypatch: pytest.MonkeyPatch, virtual_mac: bytes | None, spokesman_only: bool, answers: bool
+) -> None:
+    one = Announcer(Whereabouts((IPv4Address("192.0.2.1"),), ("eth0",), virtual_mac), lambda: True, lambda: False)
+    announced: list[bool] = []
+    monkeypatch.setattr(one, "announce", lambda: announced.append(True))
+    one.contradict(spokesman_only=spokesman_only)
+    assert bool(announced) == answers

@@ -136,6 +136,17 @@ def test_who_says_that_vips_are_at_the_farms_other_virtual_mac_is_named_unless_t
     assert found._believe(set()) == set()
 
 
+def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
+    """The VIPs have moved to the spare MAC. The engine of a node whose farmd is dead still announces the usual one."""
+    config = farms.config()
+    assert config.spare_mac is not None
+    found = Rivals(config, (), MagicMock(), lambda *_: None)
+    found.config = replace(config, virtual_mac=config.spare_mac)
+    assert "another host" not in found.sentence((farms.VIP4, config.virtual_mac))
+    assert "farmd runs on every node" in found.next_step((farms.VIP4, config.virtual_mac))
+    assert "another host" in found.sentence((farms.VIP4, b"foreign"))
+
+
 def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that was left alone keeps the view in which the others were members."""
     now_s = 0.0

@@ -63,9 +63,13 @@ class Announcer:
         self._wire: socket.socket | None = None
 
     def configure(self, places: Whereabouts) -> None:
-        """Take over the places of the present farm.toml, and announce them if they have changed."""
+        """Take over the places of the present farm.toml, and announce them if they have changed.
+
+        Every node announces a move to another virtual MAC, because the spokesman misses it while its daemon is away.
+        """
+        has_moved = places.virtual_mac not in (None, self._places.virtual_mac)
         news, self._places = places != self._places, places
-        if news and self._speaks():
+        if has_moved or (news and self._speaks()):
             self.announce()
 
     def move(self, virtual_mac: bytes | None) -> None:
@@ -77,9 +81,14 @@ class Announcer:
         self._cancel()
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
-    def contradict(self) -> None:
-        """Another host claims a VIP. The spokesman announces the VIPs at once, unless rounds are under way."""
-        if self._speaks() and not self._timers:
+    def contradict(self, *, spokesman_only: bool) -> None:
+        """Another host claims a VIP: announce the VIPs at once, unless rounds are under way.
+
+        Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the
+        spokesman does: there each node would name its own MAC address, and so contradict the others.
+        """
+        any_node = not spokesman_only and self._places.virtual_mac is not None
+        if (any_node or self._speaks()) and not self._timers:
             self.announce()
 
     def remind(self) -> None:

@@ -333,8 +333,10 @@ class Engine:
             case "host":
                 self._service.host_serves = arguments["serves"]
                 self._wake()
+            case "announce" if "claimed" in arguments:
+                self._announcer.contradict(spokesman_only=arguments.get("spokesman_only", False))
             case "announce":
-                self._announcer.contradict() if "claimed" in arguments else self._announcer.announce()
+                self._announcer.announce()
             case "service":
                 self._announcer.configure(places := Whereabouts.of(arguments))
                 self._service.names, self._unattended.vips = places.interfaces, places.vips
