@@ -156,11 +156,19 @@ class DaemonBackend(ServerBackend):
         return await self._order(text, kind="ready", member=target.id)
 
     async def _order(self, text: str, **order: Any) -> Operation:
-        """Carry a person's order out, and answer with `text`. The answer says so if the order still waits."""
-        if await carry_out(self._engine, **order, lasting=True) is not None:
-            return Operation(accepted=True, text=text)
-        step = "Watch `farmctl status`. Until it is carried out, only this server can take the order back"
-        return Operation(accepted=True, text=f"ordered, but not carried out yet: {text}. {step}")
+        """Carry a person's order out, and answer with `text`.
+
+        The answer says so if the order still waits, or if this server's disk may not keep it.
+        """
+        if await carry_out(self._engine, **order, lasting=True) is None:
+            step = "Watch `farmctl status`. Until it is carried out, only this server can take the order back"
+            text = f"ordered, but not carried out yet: {text}. {step}"
+        if any(disk_problems(self._config.state_dir)):
+            text += (
+                f". The disk of {self._config.state_dir} on {self._config.me.name} is full or read-only. "
+                "Until it can be written again, a restart of all servers may undo this order"
+            )
+        return Operation(accepted=True, text=text)
 
     async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
         """Judge an order again after its view: orders that nodes get at the same moment all count on each other.
@@ -206,7 +214,7 @@ class DaemonBackend(ServerBackend):
         if weight == 0 and (view := report.view) is not None:
             undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
             await self._take_back_if_dark(refuse, undo)
-        return next((one for one in done if one["text"] != said), done[0])
+        return max(done, key=lambda one: len(one["text"]))  # The longest answer says so if an order still waits.
 
     def _weighed(self, group: str | None) -> list[int]:
         """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.

@@ -3,13 +3,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from farmd.daemon.backend import disk_problems
+from tests.unit import farms
+from tests.unit.test_daemon_passing import backend_of
 
 
 @pytest.mark.parametrize(
@@ -22,3 +26,13 @@ def test_a_read_only_folder_is_not_called_full(
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=flags, f_bavail=free_blocks, f_frsize=4096))
     texts = [one["text"] for one in disk_problems(Path("/state"))]
     assert [word for text in texts for word in ("full", "read-only") if word in text] == words
+
+
+@pytest.mark.parametrize("free_blocks", [0, 1 << 20])
+def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest.MonkeyPatch, free_blocks: int) -> None:
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=0, f_bavail=free_blocks, f_frsize=4096))
+    monkeypatch.setattr("farmd.daemon.backend.carry_out", AsyncMock())
+    backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
+    text = asyncio.run(backend.drain("node2", force=True, reason=None))["text"]
+    assert text.startswith("node2 takes no new clients")
+    assert ("a restart of all servers may undo this order" in text) == (free_blocks == 0)
