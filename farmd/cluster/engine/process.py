@@ -92,8 +92,7 @@ class Engine:
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
         self._filter, self._tables = FilterWriter(controls.planes), controls.tables
-        self._put_in_place = controls.put_in_place
-        self._transport = transport
+        self._transport, self._put_in_place = transport, controls.put_in_place
         self._boot, start = BootId(secrets.randbits(64)), start or EngineStart()
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
@@ -108,9 +107,8 @@ class Engine:
         names = service_interfaces(config)
         self._service = ServiceWatch(names, transport.ask, config, now, lambda: self._node.view)
         name = partial(name_in, self._configs.values())
-        self._receiver = Receiver(
-            transport, self._channel, name, self._notice_stall, self._deliver, self._service.heard
-        )
+        heard = self._service.heard
+        self._receiver = Receiver(transport, self._channel, name, self._notice_stall, self._deliver, heard)
         self._directed = None
         if controls.planes is not None and controls.routes is not None:
             self._directed = Directed(config, controls.planes, controls.routes, names, transport.ask, self._send)
