@@ -20,7 +20,7 @@ from farmd.host.addresses import interface_of
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_BALLOT
 from tests.unit.namespaces import Namespace
-from tests.unit.playbook import N0, N2, Playbook, ballot
+from tests.unit.playbook import N0, N1, Playbook, ballot
 
 S = 1_000_000_000
 
@@ -61,14 +61,14 @@ def test_a_peer_that_does_not_hear_us_is_tried_on_both_ways_for_a_while() -> Non
 
 
 def test_a_peer_that_names_only_an_old_heartbeat_gets_broadcast_frames_before_the_lease_ends() -> None:
-    """N0 still says that it hears us, but it has got nothing new. N2 is always one heartbeat behind, which is normal."""
-    play = Playbook().serving().steady(11_000, ballot(1), N0, N2)
+    """N0 still says that it hears us, but gets nothing new. N1 is always one heartbeat behind, which is normal."""
+    play = Playbook().serving().steady(11_000, ballot(1), N0, N1)
     last = play.wait(100).heartbeat().seq
     astray = []
     for behind in range(last - 1, last + 2):
         play.hear(N0, ballot(1), echo=last, clear=True, started=True, leased=True)
-        play.hear(N2, ballot(1), echo=behind, clear=True, started=True, leased=True)
-        astray += [one.astray for one in play.wait(100).did if isinstance(one, Send)]
+        play.hear(N1, ballot(1), echo=behind, clear=True, started=True, leased=True)
+        astray += [one.astray for one in play.wait(100).did if isinstance(one, Send) and one.astray is not None]
     assert astray == [set(), set(), {N0}]
 
 

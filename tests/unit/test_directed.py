@@ -327,5 +327,5 @@ def test_a_node_that_is_not_the_spokesman_answers_a_claim_only_with_a_virtual_ma
     one = Announcer(Whereabouts((IPv4Address("192.0.2.1"),), ("eth0",), virtual_mac), lambda: True, lambda: False)
     announced: list[bool] = []
     monkeypatch.setattr(one, "announce", lambda: announced.append(True))
-    one.contradict(spokesman_only=spokesman_only)
+    one.obey({"claimed": True, "spokesman_only": spokesman_only})
     assert bool(announced) == answers

@@ -81,7 +81,14 @@ class Announcer:
         self._cancel()
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
-    def contradict(self, *, spokesman_only: bool) -> None:
+    def obey(self, told: Mapping[str, Any]) -> None:
+        """Carry out the daemon's message `announce`."""
+        if "claimed" in told:
+            self._contradict(spokesman_only=told.get("spokesman_only", False))
+        else:
+            self.announce()
+
+    def _contradict(self, *, spokesman_only: bool) -> None:
         """Another host claims a VIP: announce the VIPs at once, unless rounds are under way.
 
         Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the

@@ -92,7 +92,8 @@ class Engine:
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
         self._filter, self._tables = FilterWriter(controls.planes), controls.tables
-        self._transport, self._put_in_place = transport, controls.put_in_place
+        self._put_in_place = controls.put_in_place
+        self._transport = transport
         self._boot, start = BootId(secrets.randbits(64)), start or EngineStart()
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
@@ -107,8 +108,9 @@ class Engine:
         names = service_interfaces(config)
         self._service = ServiceWatch(names, transport.ask, config, now, lambda: self._node.view)
         name = partial(name_in, self._configs.values())
-        heard = self._service.heard
-        self._receiver = Receiver(transport, self._channel, name, self._notice_stall, self._deliver, heard)
+        self._receiver = Receiver(
+            transport, self._channel, name, self._notice_stall, self._deliver, self._service.heard
+        )
         self._directed = None
         if controls.planes is not None and controls.routes is not None:
             self._directed = Directed(config, controls.planes, controls.routes, names, transport.ask, self._send)
@@ -331,10 +333,8 @@ class Engine:
             case "host":
                 self._service.host_serves = arguments["serves"]
                 self._wake()
-            case "announce" if "claimed" in arguments:
-                self._announcer.contradict(spokesman_only=arguments.get("spokesman_only", False))
             case "announce":
-                self._announcer.announce()
+                self._announcer.obey(arguments)
             case "service":
                 self._announcer.configure(places := Whereabouts.of(arguments))
                 self._service.names, self._unattended.vips = places.interfaces, places.vips

@@ -27,7 +27,7 @@ _RECEIVE_BUFFER = 1 << 20
 _SEND_BUFFER = 1 << 24
 """Datagrams for a server that does not answer ARP wait in the kernel, and take room in the socket's send buffer. The
 kernel keeps about 200 KiB for each such server, which is the usual size of the whole buffer. Replayed heartbeats of a
-server that is off make us send that much in challenges. There must still be room for heartbeats to the other servers."""
+server that is off make us send that much in challenges. Heartbeats to the other servers must still find room."""
 _LARGEST_DATAGRAM = 65535
 _DSCP_CS6 = 0xC0
 """Network control (RFC 2474): switches that know priorities let heartbeats pass before the flood."""
