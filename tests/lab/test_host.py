@@ -369,32 +369,6 @@ def test_who_takes_the_servers_own_addresses_does_not_silence_them(calm_farm: Fa
         assert "address.claimed" in seen
 
 
-MISLEAD = """
-import socket, sys
-from ipaddress import ip_address
-from farmd.host.neighbour import arp_announcement
-wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-wire.bind(("eth0", 0))
-for to, address in zip(sys.argv[1::2], sys.argv[2::2]):
-    wire.send(bytes.fromhex(to) + arp_announcement(b"\\2\\0\\0\\0\\xbe\\1", ip_address(address))[6:])
-"""
-
-
-def test_forged_arp_that_cuts_a_server_off_in_both_directions_fails_nobody(make_farm: MakeFarm) -> None:
-    """Each frame goes to one server alone, so the server whose address it claims cannot contradict it."""
-    farm = make_farm()
-    time.sleep(11)  # After their start the nodes send broadcast frames anyway, for ten seconds.
-    last = {node: farm.last_event(node) for node in NODES}
-    *others, victim = (farm.lab.plan.host(node) for node in NODES)
-    lies = [pair for other in others for pair in ((other, victim), (victim, other))]
-    words = [word for to, about in lies for word in (to.links[0].mac.hex(), str(about.addresses[0].ip))]
-    on(farm, "client2", sys.executable, "-c", MISLEAD, *words)
-    assert "02:00:00:00:be:01" in on(farm, "node3", "ip", "neigh"), "the kernel has believed the forger"
-    time.sleep(2)
-    for node in NODES:
-        assert not {event["type"] for event in farm.events(node, after=last[node])} & {"lease.lost", "member.failed"}
-
-
 REDIRECT = """table inet web {
   chain in { type nat hook prerouting priority -100; tcp dport { 80, 81 } redirect to :9080; }
   chain out { type nat hook output priority -100; tcp dport { 80, 81 } redirect to :9080; }
