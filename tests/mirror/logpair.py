@@ -11,18 +11,32 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 from farmd.mirror.activitylog import journalfile
 from farmd.mirror.activitylog.extents import Bitmap
+from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.logkeeper import CHECKPOINT_S
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.nodejournal import as_memory_file
 from farmd.mirror.resync.logresync import differences_by_path
 from tests.mirror.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.trees import differences
+
+
+def live_journal(path: Path, mirror: bytes) -> Bitmap:
+    """What a journal says while its primary writes to it.
+
+    The reader may find block N still empty, and block N+1 written a moment later. That looks like damage.
+    """
+    for _ in range(20):
+        with suppress(JournalDamaged):
+            return journalfile.load(path, mirror)
+        time.sleep(0.05)
+    return journalfile.load(path, mirror)
 
 
 class LogPair:
@@ -135,7 +149,7 @@ class LogPair:
 
     def log(self) -> Bitmap:
         """What the journal says on the disk."""
-        return journalfile.load(self.journal, MIRROR)
+        return live_journal(self.journal, MIRROR)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.activitylog import journalfile
 from farmd.mirror.protocol.record import decode_slots
+from tests.mirror.logpair import live_journal
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
 from tests.mirror.writing import until
@@ -42,7 +42,7 @@ def _restore(node: MirrorNode, snapshot: Path) -> None:
 
 def _await_empty_log(primary: MirrorNode) -> None:
     path, mirror = primary.state / "m/journal", bytes.fromhex(primary.status()["mirror"])
-    until("the log is empty", lambda: not ((log := journalfile.load(path, mirror)).marks or log.everything))
+    until("the log is empty", lambda: not ((log := live_journal(path, mirror)).marks or log.everything))
 
 
 def _tally(node: MirrorNode) -> int:
