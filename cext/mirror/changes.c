@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Runs every change. A change begins only while changes are not frozen (mirror_freeze), and only when the activity log
-// names what the change may touch (dirty.c). Python says so by mirror_confirm.
+// names what the change may touch (dirty.c). Python calls mirror_confirm() when the log does.
 #include <errno.h>
 #include "datapath.h"
 

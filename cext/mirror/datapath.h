@@ -255,8 +255,8 @@ void stream_ping(struct mirror *fs);
 void stream_push(struct mirror *fs); // sends from the queue what the socket takes
 void stream_drop_queue(struct mirror *fs);
 bool stream_idle(struct mirror *fs); // the peer has acknowledged everything
-// Ends the stream: changes wait until it is decided how to go on without the peer. `why` is for people, but see
-// mirror_detach().
+// Ends the stream: changes wait until it is decided how to go on without the peer. `why` is a text for people.
+// The agent acts on only one such text: "detached", from mirror_detach().
 void drop_peer(struct mirror *fs, int code, const char *why);
 
 // inodes.c

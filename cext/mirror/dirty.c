@@ -46,7 +46,7 @@ static void measure_file(struct mirror *fs, struct inode *inode)
 	struct stat st;
 	int fd = inode_get(fs, inode);
 
-	// Nor does the directory's event cover a file with several names. Else: 1. A change of the file is reported
+	// A file with several names counts as large, too. Else: 1. A change of the file is reported
 	// only by the event of one name's directory. 2. That name is removed, so a resync does not find the file in
 	// that directory.
 	inode->large = fd < 0 || inode_stat(fd, &st) || st.st_size > SMALL_BYTES || st.st_nlink > 1;
@@ -141,7 +141,7 @@ static uint64_t lock_and_report(struct mirror *fs, int kind, struct inode *inode
 	return report_change(fs, kind, inode, offset, length);
 }
 
-// When the mirror stops, a wait ends although no thread has written the activity log. So nothing may change any more.
+// When the mirror stops, event_wait() returns although the event may not be durable. So no change may begin any more.
 static int refuse_if_stopping(struct mirror *fs)
 {
 	return atomic_load(&fs->stopping) ? -EIO : 0;

@@ -208,8 +208,8 @@ static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool 
 	return (data_only ? fdatasync(fd) : fsync(fd)) ? -errno : 0;
 }
 
-// The peer starts its sync first, so that both disks work at the same time. `fd` is given back; it may be -errno.
-// 0 or -errno.
+// The peer starts its sync first, so that both disks work at the same time. Calls inode_put() for `fd`, which
+// may be -errno. Returns 0 or -errno.
 static int sync_both(struct mirror *fs, struct inode *inode, int fd, bool data_only, struct op *op)
 {
 	struct change change = {.frame = {.op = WIRE_SYNC, .flags = data_only ? WIRE_DATA_ONLY : 0},
@@ -266,7 +266,7 @@ void do_write(struct worker *worker)
 	change_data(worker, inode_of(worker->fs, worker->in->nodeid), in->offset, in->size, write_data);
 }
 
-// Gives `fd` back before it replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is
+// Calls inode_put() before it replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is
 // freed. 2. inode_put() uses the freed inode.
 static void sync_inode(struct worker *worker, struct inode *inode, int fd)
 {

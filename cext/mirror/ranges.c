@@ -11,7 +11,8 @@
 #define MAX_COPY (16ull << 20)
 
 // An fallocate() that runs out of room has done a part of its work, which the peer would not get: ext4 has made the
-// file longer, and ext4 and XFS have zeroed data. So this takes the room first, which changes nothing that can be read.
+// file longer, and ext4 and XFS have zeroed data. So this first reserves the room (KEEP_SIZE), which changes neither
+// size nor data.
 static int allocate(struct mirror *fs, const struct inode *inode, int fd, const struct fuse_fallocate_in *in)
 {
 	off_t offset = (off_t)in->offset, length = (off_t)in->length;

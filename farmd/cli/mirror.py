@@ -190,7 +190,7 @@ def status(
     client = _client(session)
     answer = client.mirror(name) if name else client.mirrors()
     found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
-    warnings = [*answer.warnings, *(text for each in found for text in _unseen(each))]
+    warnings = [*answer.warnings, *(text for each in found for text in _namespace_warnings(each))]
     if session.json:
         say_json(answer.raw | {"warnings": warnings})
     else:
@@ -224,13 +224,13 @@ def promote(
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _order(session, name, "promote", {"accept": accept})
-    warn(_unseen(_client(session).mirror(name).data))
+    warn(_namespace_warnings(_client(session).mirror(name).data))
 
 
-def _unseen(data: dict[str, Any]) -> list[str]:
-    from farmd.mirror.datapath.directories import unseen
+def _namespace_warnings(data: dict[str, Any]) -> list[str]:
+    from farmd.mirror.datapath.directories import namespace_warnings
 
-    return unseen(data.get("mounted", {}))
+    return namespace_warnings(data.get("mounted", {}))
 
 
 @verb()

@@ -308,7 +308,7 @@ def test_snapshot_and_clone_of_a_subvolume_share_the_blocks_of_both_kinds_of_fil
 
     share_tree(data, snapshot)
     clone = DirectoryClone(data, btrfs / "clone")
-    clone.follow()
+    clone.copy_changes()
 
     assert differences(data, snapshot) == []
     assert (clone.shares, clone.needs_bytes) == (True, 0)
@@ -321,10 +321,10 @@ def test_a_file_that_shrinks_between_two_rounds_shrinks_in_the_clone(btrfs: Path
     table = btrfs / "data/table"
     write(table, os.urandom(1 << 20))
     clone = DirectoryClone(table.parent, btrfs / "clone")
-    clone.follow()
+    clone.copy_changes()
 
     os.truncate(table, size)
-    clone.follow()
+    clone.copy_changes()
 
     assert (clone.place / "table").read_bytes() == table.read_bytes()
 

@@ -168,9 +168,9 @@ echo mine >ring; sync ring
 def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_trial() -> None:
     def clone(name: str, *, then: Callable[[], object]) -> Path:
         class Overtaken(ImageClone):
-            def follow(self) -> None:
+            def copy_changes(self) -> None:
                 is_first = not (self.place / IMAGE_FILE).exists()
-                super().follow()
+                super().copy_changes()
                 if is_first:
                     then()
 

@@ -16,7 +16,7 @@ from farmd.base.errors import BadRequest
 from farmd.cli.main import run
 from farmd.cli.mirrorshow import next_steps, summary
 from farmd.config.mirrorfile import load, size
-from farmd.mirror.datapath.directories import unseen
+from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.kernelmounts import top
 from tests.unit.fakefarmd import Served, serving
 
@@ -231,9 +231,9 @@ def test_the_summary_says_what_is_special() -> None:
 
 
 def test_a_mount_that_is_not_seen_from_here_is_told(tmp_path: Path) -> None:
-    assert unseen({}) == []
-    assert unseen({"/proc": top(Path("/proc")).device}) == []
-    (text,) = unseen({str(tmp_path): "0:1"})
+    assert namespace_warnings({}) == []
+    assert namespace_warnings({"/proc": top(Path("/proc")).device}) == []
+    (text,) = namespace_warnings({str(tmp_path): "0:1"})
     assert str(tmp_path) in text
     assert "another mount namespace" in text
 

@@ -166,7 +166,7 @@ def test_each_round_of_a_clone_copies_what_has_changed(tmp_path: Path) -> None:
     (source / "private").chmod(0o600)
 
     clone = DirectoryClone(source, place)
-    clone.follow()
+    clone.copy_changes()
     assert contents(place) == contents(source)
 
     with (source / "changed").open("r+b") as file:
@@ -177,7 +177,7 @@ def test_each_round_of_a_clone_copies_what_has_changed(tmp_path: Path) -> None:
     (source / "inner/moved").rename(source / "moved")
     (source / "inner").rmdir()
     (source / "inner").write_text("a file now")
-    clone.follow()
+    clone.copy_changes()
     assert contents(place) == contents(source)
 
 
@@ -188,7 +188,7 @@ def test_a_mount_point_is_copied_though_the_disk_beside_it_shares_blocks(
     with TemporaryDirectory(dir="/dev/shm") as mounted:
         (Path(mounted) / "table").write_text("rows")
         clone = DirectoryClone(Path(mounted), tmp_path / "place")
-        clone.follow()
+        clone.copy_changes()
         assert contents(tmp_path / "place") == contents(Path(mounted))
 
 
@@ -228,11 +228,11 @@ def test_a_clone_deletes_nothing_through_a_link_that_has_replaced_a_folder(tmp_p
         folder.mkdir(parents=True)
         (folder / "file").write_text("text")
     clone = DirectoryClone(source, tmp_path / "place")
-    clone.follow()
+    clone.copy_changes()
     (source / "folder").rename(tmp_path / "moved")
     (source / "folder").symlink_to(outside)
 
-    clone.follow()
+    clone.copy_changes()
 
     assert (clone.place / "folder").readlink() == outside
     assert (outside / "file").read_text() == "text"
@@ -255,7 +255,7 @@ def test_a_clone_reads_nothing_outside_if_a_user_swaps_a_name_under_it(tmp_path:
                 (source / swapped).symlink_to(outside / swapped)
             super()._copy(path, about, is_new=is_new)
 
-    Overtaken(source, tmp_path / "place").follow()
+    Overtaken(source, tmp_path / "place").copy_changes()
 
     assert not (tmp_path / "place/folder/file").exists()
 
@@ -267,7 +267,7 @@ def test_a_clone_of_an_image_reads_nothing_through_a_symlink_in_the_images_place
     clone = ImageClone(tmp_path / "source", tmp_path / "place")
 
     with pytest.raises(OSError, match=r"Invalid argument|symbolic links"):
-        clone.follow()
+        clone.copy_changes()
 
     assert os.listdir(clone.place) == []
 
@@ -280,11 +280,11 @@ def test_a_clone_keeps_the_files_that_moved_into_a_new_folder_of_the_same_name(
     (source / "a/sub").mkdir(parents=True)
     (source / "a/sub/file").write_text("rows")
     clone = DirectoryClone(source, place)
-    clone.follow()
+    clone.copy_changes()
 
     (source / "b").mkdir()
     (source / "a/sub").rename(source / "b/sub")
     (source / "b").rename(source / "a")
-    clone.follow()
+    clone.copy_changes()
 
     assert contents(place) == contents(source)

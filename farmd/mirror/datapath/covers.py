@@ -123,7 +123,7 @@ def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
 
 
 def close_copies(folder: Path) -> None:
-    """Unmount what `open_copies` has mounted. Else a stopped mirror would keep the directory's file system in use."""
+    """Unmount everything in `folder`. Else a stopped mirror would keep the directory's file system in use."""
     for place in reversed(mounted_in(folder)):
         unmount_all(place)
 

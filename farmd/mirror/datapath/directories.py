@@ -76,7 +76,7 @@ def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> Farm
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:
-    """Unmount the FUSE mounts that ended data paths have left. Covers stay. Only with the agent's lock held."""
+    """Unmount the FUSE mounts of earlier data paths. Covers stay. The caller must hold the agent's lock."""
     abort(folder / POINT)  # The kernel does that itself only when no thread waits for the disk any more.
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
@@ -93,7 +93,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     for each in config.directories:
         os.close(_open(Path(each.path)))
     covers.cover(config, folder)
-    check_own(config)
+    refuse_if_disk_missing(config)
     covers.open_copies(config, folder)
     covers.refuse_if_inside(config, folder)
     opened: list[int] = []
@@ -129,7 +129,7 @@ def _open(path: Path) -> int:
         raise FarmError(str(path), f"it cannot be opened ({error.strerror})", step) from error
 
 
-def check_own(config: MirrorConfig) -> None:
+def refuse_if_disk_missing(config: MirrorConfig) -> None:
     """Raise Refused if a directory was a mount point when the mirror was created, and nothing is mounted there now.
 
     Without this check: 1. the empty directory below counts as this node's copy; 2. a resync deletes the peer's files to
@@ -153,7 +153,7 @@ def refuse_subvolumes(config: MirrorConfig) -> None:
             raise Refused(str(found), cause, "Move it out of the directory, or copy its files into an ordinary folder")
 
 
-def unseen(mounted: Mapping[str, str]) -> list[str]:
+def namespace_warnings(mounted: Mapping[str, str]) -> list[str]:
     """A warning for each path at which this process does not see what the agent has `mounted` (devices by path).
 
     That is so if the agent was started in its own mount namespace (`ip netns exec`, `unshare -m`, PrivateMounts in a

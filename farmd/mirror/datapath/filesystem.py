@@ -197,7 +197,7 @@ class MirrorFileSystem:
         self._tls = tls  # this frees the TLS of the previous stream, which has ended
 
     def go_alone(self) -> None:
-        """Acknowledge changes without the peer, also those that wait for it now. Only after the arbiter agreed.
+        """Let changes return without the peer, also those that wait for it now. Only after the arbiter agreed.
 
         Does nothing while a peer is attached: a resync may attach one just before the arbiter's answer comes.
         """
@@ -251,7 +251,10 @@ class MirrorFileSystem:
         self._lib.mirror_confirm(self._fs, number)
 
     def report_again(self) -> None:
-        """Make the data path forget which extents it has reported. It does so between two changes: REPORTING_AGAIN."""
+        """Make the data path forget which extents it has reported.
+
+        It does so between two changes, and reports that moment with the event REPORTING_AGAIN.
+        """
         self._lib.mirror_report_again(self._fs)
 
     def fileno(self) -> int:

@@ -174,7 +174,7 @@ def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str,
         for line in lines_of(Path("/proc/swaps"))[1:]:
             path = unescaped(line.partition(b" ")[0])
             yield f"the swap file {path}", path
-    # Each namespace may have a copy of an overlay. The earliest table is written last, so its name for it stays.
+    # Several namespaces may list the same overlay. `reversed` lets the first table that lists it give its name.
     overlays = {
         entry.mount.device: (f"the overlay at {entry.path}{whose}", entry.options)
         for whose, table in reversed(tables)
@@ -204,8 +204,9 @@ def _second_ways(
 
     `tables`: this process's first. `home`: where the backing directory is.
 
-    A mount on the directory itself, or on a folder in it, is at no other place. Its path cannot tell that: a container
-    may see the directory below /host, and may have a volume at the directory's own path.
+    Mounts on the directory itself, or on a folder in it, are left out. This function recognises them by the directory
+    that they are mounted on, because paths mislead: a container may see the directory below /host, and may have an
+    unrelated volume at the directory's own path.
     """
     own = tables[0][1]
     below_own = {own.location_below(each) for each in own.entries if each.path.is_relative_to(directory)} - {None}

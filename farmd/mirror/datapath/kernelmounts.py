@@ -77,7 +77,7 @@ class BindMounts:
 
 
 def remove_dead(directory: Path) -> None:
-    """Unmount what ended mirrors left at `directory`. Never while a mirror may run there."""
+    """Unmount every mirror's FUSE mount at `directory`. It does not check whether that mirror still runs."""
     unmount_all(directory, lambda mount: mount.kind == FILE_SYSTEM)
 
 

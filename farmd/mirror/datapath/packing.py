@@ -5,8 +5,8 @@ One rule makes both safe at every interruption: as long as `farmd.image` is in t
 gets its name only when it is complete and durable. It is deleted only when the files that were copied out of it are
 complete and durable.
 
-A flag file in the mirror's folder says that the files beside the image are copies of what the image holds. Without a
-flag file, somebody else has put those files there, and this module deletes nothing.
+While a *marker file* exists in the mirror's folder, the files beside the image are copies of what the image holds.
+Without a marker file, somebody else has put those files there, and this module deletes nothing.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
 
 PACKING, UNPACKING = "packing", "unpacking"
-"""The names of the two flag files."""
+"""The names of the two marker files."""
 _LOST = "lost+found"
 _CLOEXEC, _SET_STRING, _CREATE = 1, 1, 6
 """FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC, FSCONFIG_SET_STRING, FSCONFIG_CMD_CREATE."""
@@ -102,9 +102,9 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete all beside the image, except lost+found. Raises Refused if no flag file says that the image has it."""
+    """Delete all beside the image, except lost+found. Raises Refused if there is such a file, but no marker file."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
-    if others and not any((folder / flag).exists() for flag in (PACKING, UNPACKING)):
+    if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
         step = (
             "If the mirror still exists on this node, remove it or its module: the image and the files both stay. "

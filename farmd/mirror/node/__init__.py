@@ -6,7 +6,8 @@ commands with files, sockets and child processes, and tells it what has happened
 
 Words:
 
-    folder             the mirror's own folder, with `mirror.toml` and all that the node must remember
+    mirror's folder    where the agent keeps `mirror.toml` and all that the node must remember; `folder` in the code.
+                       In other phrases, such as "a folder above it", a folder is any directory
     backing directory  the real directory with this node's copy. A *cover* hides it from programs (`datapath.covers`)
     touched            the copy was without its cover, so programs *may* have changed it
     bypassed           a program, mount or device was *found* that used the copy without the mirror

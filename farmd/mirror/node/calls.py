@@ -20,7 +20,7 @@ from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
-from farmd.mirror.node.status import agent_status, has_snapshot
+from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.resync.checksum import PassMode
@@ -84,8 +84,8 @@ class AgentCalls:
         With `force`: clients reach the peer, not this node. The peer has asked this node's farmd to end the
         application, and got no answer.
 
-        Without `force`, hand over only if no program uses the files. The peer asks so if no farmd manages the module
-        here: the application may have ended already, and nobody would start it again.
+        Without `force`, hand over only if no program uses the files. The peer sends this kind of request if no farmd
+        manages the module here: the application may have ended already, and nobody would start it again.
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             # `force` does not wait for programs. With `lossless` the swap is still refused while the disk hangs.
@@ -174,7 +174,7 @@ class AgentCalls:
         if agent.core.record.half_synced:
             await agent.snapshot.check()
         differs = agent.resync.last_verify.doubts_this_copy(agent.core.record.history)
-        order = replace(order, has_snapshot=has_snapshot(agent), differs=differs)
+        order = replace(order, has_snapshot=may_restore_snapshot(agent), differs=differs)
         if order.accept is Accept.STALE and order.has_snapshot:
             await agent.restore_snapshot()
         return order

@@ -147,7 +147,10 @@ class ChildProcess:
 
 
 class LongOrders:
-    """The data path's last checkpoint and last resync. It answers such an order at once, and ends it by an event."""
+    """Lets the agent wait for the end of a checkpoint or a resync.
+
+    The data path answers these two orders at once. It sends an event when the work has ended.
+    """
 
     def __init__(self) -> None:
         self._begun: dict[str, asyncio.Future[Message]] = {}

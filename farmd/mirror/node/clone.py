@@ -45,7 +45,7 @@ class DirectoryClone:
         """For each path: the inode number, type and ctime that it had when it was copied. ctime -1: copy it again."""
         self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())
 
-    def follow(self) -> None:
+    def copy_changes(self) -> None:
         """One round. Raises OSError."""
         found: dict[str, tuple[int, int, int]] = {}
         made: set[str] = set()  # Folders that this round has made. They lack even files that have not changed.
@@ -123,7 +123,7 @@ class ImageClone(DirectoryClone):
         self.written: set[int] = set()
         """The caller adds the pieces that have changed since the previous round began."""
 
-    def follow(self) -> None:
+    def copy_changes(self) -> None:
         """One round. Raises OSError."""
         target, pieces, self.written = self.place / IMAGE_FILE, sorted(self.written), set()
         with self._folder("") as folder, scoped(open_regular(folder, os.fsencode(IMAGE_FILE), os.O_RDONLY)) as old:

@@ -78,7 +78,7 @@ class LastVerify:
         self._unreadable_on, self._is_damaged = int(message["unreadable_on"]), False
 
     def doubts_this_copy(self, history: History) -> bool:
-        """Whether this copy differs from the one that programs have used last, and that one could be read."""
+        """Whether the copies differ, the peer was primary last, and the verify could read all of the peer's copy."""
         return self._favours_copy_of(self._config.other, history)
 
     def doubts_peers_copy(self, history: History) -> bool:

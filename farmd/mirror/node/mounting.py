@@ -44,9 +44,10 @@ class Mounting:
         self._mounted: LogKeeper | None = None
         self._sending = Background("a resync", send)
         self._attaching = threading.Lock()
-        """A resync attaches its stream before `end-resync` is answered, or never. The agent then detaches it.
+        """A resync holds this lock while it attaches its stream.
 
-        The lock also keeps that resync from attaching between the check and the effect of `go-alone`.
+        So no resync attaches after the order `end-resync` is answered, and the agent's next `detach` misses no stream.
+        Nor does a resync attach between the check in `_go_alone` and its call of the data path.
         """
         self._was_attached = False
         """A stream was attached after the last order `detach`. It may have been lost since."""

@@ -33,7 +33,7 @@ MUST_COMPARE_ALL = "repairing"
 The agent sets it in four cases:
 
 - during a repair, because no log names half-repaired files;
-- at its start, if the backing directory was not covered, so that programs could write there;
+- at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;
 - while it waits for the data path to write "everything" into the journal;
 - in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
 """

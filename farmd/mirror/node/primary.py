@@ -257,7 +257,10 @@ class PrimarySide:
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both copies and post CheckpointEnded, or drop the peer. The data path and `hangingdisk` bound it."""
+        """Sync both copies and post CheckpointEnded, or drop the peer.
+
+        This needs no time limit: the data path drops a peer that takes too long, and `hangingdisk` watches this disk.
+        """
         if self._child is None:
             return
         try:

@@ -244,7 +244,7 @@ class Resync:
             cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
             step = (
                 "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
-                "stop the program that holds a lease on it or writes to it without the mirror"
+                "stop the program that holds a file lease (F_SETLEASE) on it or writes to it without the mirror"
             )
             for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
                 cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"

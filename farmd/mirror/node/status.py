@@ -57,7 +57,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "half_synced": status.record.half_synced,
-        "has_snapshot": has_snapshot(agent),
+        "has_snapshot": may_restore_snapshot(agent),
         "split": status.split_brain,
         "newer": status.newer,
         "full": status.full,
@@ -86,7 +86,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
     }
 
 
-def has_snapshot(agent: Agent) -> bool:
+def may_restore_snapshot(agent: Agent) -> bool:
     """The copy is half-synced and has a snapshot, and no primary is connected that could finish the resync."""
     return agent.core.record.half_synced and agent.snapshot.record is not None and not _peer_may_serve(agent)
 

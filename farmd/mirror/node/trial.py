@@ -164,13 +164,13 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
 async def _round(clones: list[DirectoryClone], nice: int) -> float:
     """Run one round in a thread with the priority `nice`. Returns how many seconds it took."""
 
-    def follow() -> None:
+    def copy_changes() -> None:
         os.setpriority(os.PRIO_PROCESS, 0, nice)
         for clone in clones:
-            clone.follow()
+            clone.copy_changes()
 
     began_s = time.monotonic()
-    await asyncio.to_thread(follow)
+    await asyncio.to_thread(copy_changes)
     return time.monotonic() - began_s
 
 
