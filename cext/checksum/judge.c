@@ -134,7 +134,8 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 			return 0;
 		}
 	}
-	// Noted only now that the file could be read: judge() does not compare the further names of a noted file.
+	// Enter the file in the table of hard links only now that it could be read: judge() does not compare the
+	// further names of a file in that table.
 	if (wanted->links > 1 && links_note(target, listing, wanted, mine->local.inode))
 		return -1;
 	verdict->with_xattrs = !same_xattrs || !trusted;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What all parts of one run share: failures, reports and limits.
+// What all threads of one run share: failures, reports and limits.
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>

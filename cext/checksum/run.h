@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What all parts of one run share: its options, counters, secret, and the first failure.
+// What all threads of one run share: its options, counters, secret, and the first failure.
 #ifndef CHECKSUM_RUN_H
 #define CHECKSUM_RUN_H
 

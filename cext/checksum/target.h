@@ -79,14 +79,16 @@ struct target {
 	struct memo memo;
 	struct channel channel;
 	struct pool scanners, hashers;
-	struct scratch scratch;		   // of the thread that talks to the source
-	pthread_mutex_t lock;		   // guards `todo` while the scanners compare directories
-	struct todo todo, again;	   // to be listed in this round; in the next round
-	unsigned int round;		   // 0, then one more each time `again` becomes `todo`; not a round of a resync
-	struct hashset made;		   // directories that this run made; their metadata are not reported
-	struct hashset busy_files;	   // inode_key() of files whose contents changed in the final round
-	struct hashset equal_files;	   // equal_key() of large files that the next round need not compare
-	struct links links[1 + PARTS_MAX]; // one for each part: two file systems may use the same inode number
+	struct scratch scratch;	    // of the thread that talks to the source
+	pthread_mutex_t lock;	    // guards `todo` while the scanners compare directories
+	struct todo todo, again;    // to be listed in this round; in the next round
+	unsigned int round;	    // 0, then one more each time `again` becomes `todo`; not a round of a resync
+	struct hashset made;	    // directories that this run made; their metadata are not reported
+	struct hashset busy_files;  // inode_key() of files whose contents changed in the final round
+	struct hashset equal_files; // equal_key() of large files that the next round need not compare
+	// One table for each directory of a mirror of several (a *part*: ../parts.h), because two file systems may use
+	// the same inode number.
+	struct links links[1 + PARTS_MAX];
 	struct slot slots[WINDOW];
 	unsigned int slots_in_use;
 	uint32_t next_number;
@@ -97,6 +99,8 @@ struct target {
 	uint64_t probed;
 };
 
+// A directory for a scanner thread. `sum` and `names` are the source's digest and number of names. `flags`: enum
+// folder_flag.
 struct scan_job {
 	struct digest sum;
 	uint64_t source_inode, names;

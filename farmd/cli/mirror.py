@@ -30,10 +30,9 @@ _START_S = 20.0
 _ORDER_S = 60.0
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The mirror's name")]
-ForceOption = Annotated[bool, typer.Option("--force", help="Even if programs have files open there")]
-ForceStopOption = Annotated[
-    bool, typer.Option("--force", help="Even if programs have files open there, or the primary cannot go on alone")
-]
+_FORCE_HELP = "Even if programs have files open there, or the disk hangs (the last writes may then be lost)"
+ForceOption = Annotated[bool, typer.Option("--force", help=_FORCE_HELP)]
+ForceStopOption = Annotated[bool, typer.Option("--force", help=f"{_FORCE_HELP}, or the primary cannot go on alone")]
 ArbiterOption = Annotated[
     str,
     typer.Option("--arbiter", help="operator, witness:HOST:PORT, file:/PATH, https://HOST/BUCKET, etcd://HOST:2379"),
@@ -56,10 +55,10 @@ def keygen(
     name: NameArgument,
     out: Annotated[Path, typer.Option("--out", help="A folder that does not exist yet")],
 ) -> None:
-    """Make keys for both nodes of a new mirror, and a witness.
+    """Make keys for a new mirror: for both nodes, and for a witness.
 
-    Copy OUT/node-1 to node 1 and OUT/node-2 to node 2. Name that folder in `create --keys` there. The authority's key
-    is not kept.
+    Copy OUT/node-1 to node 1 and OUT/node-2 to node 2. Name that folder in `create --keys` there. The key that signed
+    the certificates is not kept.
     """
     from farmd.mirror.connection.keys import make
 
@@ -219,8 +218,9 @@ def promote(
 ) -> None:
     """Make this node primary, so that programs can use its directory.
 
-    Refused if this copy lacks something that the other one has; the refusal says what would be lost. For a new mirror,
-    run it with `--accept first` on the node that has the files.
+    Refused if farmd knows that this copy lacks writes; the refusal says what would be lost. With the default arbiter
+    (`operator`) farmd may not know it: if the other node is not connected, first make sure that it is switched off.
+    For a new mirror, run it with `--accept first` on the node that has the files.
     """
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _order(session, name, "promote", {"accept": accept})
@@ -241,7 +241,10 @@ def demote(session: Session, name: NameArgument, force: ForceOption = False) -> 
 
 @verb(any_node=True)
 def swap(session: Session, name: NameArgument, force: ForceOption = False) -> None:
-    """On the primary: make the other node primary instead. Nothing is lost, unless --force leaves a hanging disk."""
+    """On the primary: make the other node primary instead.
+
+    Nothing is lost, unless this node's disk hangs and you give --force.
+    """
     _order(session, name, "swap", {"force": force})
     client = _client(session)
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
@@ -339,7 +342,7 @@ def verify(
         if result["counters"]["errors"]:
             step = (
                 "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
-                "remove files with more than 256 KiB of extended attributes or 64 KiB of their names, "
+                "remove files whose extended attributes exceed 256 KiB, or whose attribute names exceed 64 KiB in all, "
                 "and unmount what is mounted in the directory on either node. Then run it again"
             )
         raise Unhealthy(f"mirror {name}", cause, step)

@@ -95,11 +95,11 @@ def _work(data: dict[str, Any]) -> list[str]:
     """Lines about changes to send, the running or last resync, and trouble."""
     lines = []
     if data["dirty"]:
-        changed = f"{in_bytes(data['dirty']['bytes'])} in {data['dirty']['files']} files"
+        marked, files = in_bytes(data["dirty"]["bytes"]), data["dirty"]["files"]
         if data["dirty"]["more"]:
-            lines.append(f"  to send     at least {changed}; the resync will compare everything")
+            lines.append(f"  to send     at least {marked} in {files} files; the resync will compare everything")
         else:
-            lines.append(f"  to send     {changed} changed since the peer was lost, according to the activity log")
+            lines.append(f"  to send     {files} files may differ since the peer was lost")
     if data["resync"]:
         lines.append(f"  resync      {bar(data)}")
         if data["pace"]:

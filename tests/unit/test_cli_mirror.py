@@ -224,7 +224,7 @@ def test_the_summary_says_what_is_special() -> None:
         assert part in text
     assert "*.tmp" in summary(data | {"exclude": ["*.tmp"]})
     work = {"what": "verify", "phase": "contents", "share": 0.5, "bytes_sent": 0, "eta_s": None}
-    slow = {"rate_bytes_s": 12_000_000, "why": "writes take 3.1 times as long as without it"}
+    slow = {"rate_bytes_s": 12_000_000, "why": "writes take 3.1 times as long as without this work"}
     assert "12.0 MB/s at most: writes take 3.1 times" in summary(data | {"resync": work, "pace": slow})
     fast = {"rate_bytes_s": 0, "why": "nobody writes"}
     assert "no limit: nobody writes" in summary(data | {"resync": work, "pace": fast})

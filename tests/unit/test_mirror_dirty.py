@@ -29,7 +29,7 @@ from farmd.mirror.activitylog.extents import (
     Mark,
     extent_of_name,
 )
-from farmd.mirror.activitylog.journal import BLOCK_BYTES, JournalDamaged
+from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, JournalDamaged
 from farmd.mirror.activitylog.journalfile import HALF_BYTES, JournalFile, clear, load
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
@@ -312,7 +312,7 @@ def test_a_dump_that_is_not_whole_leaves_the_older_half_in_force(tmp_path: Path,
     blocks = journal.begin(MIRROR, 2, newer)[0]
     assert len(blocks) > torn
     with (tmp_path / "journal").open("r+b") as raw:
-        raw.seek(torn * BLOCK_BYTES + 2048)  # generation 2 is in half 0
+        raw.seek(torn * JOURNAL_BLOCK_BYTES + 2048)  # generation 2 is in half 0
         raw.write(b"spoiled!" * 64)
     assert file.read() == older
     assert file.begin(newer)
@@ -331,8 +331,8 @@ def test_blocks_that_go_bad_before_later_lines_are_not_taken_for_torn(tmp_path: 
         for number in range(11):
             file.append([Mark(Extent(ExtentKind.INODE, b"later%d" % number), 1, True)])
     with path.open("r+b") as raw:
-        raw.seek(first * BLOCK_BYTES)  # the second edition is in half 0
-        raw.write(bytes(count * BLOCK_BYTES))
+        raw.seek(first * JOURNAL_BLOCK_BYTES)  # the second edition is in half 0
+        raw.write(bytes(count * JOURNAL_BLOCK_BYTES))
     with pytest.raises(JournalDamaged, match=f"block {first} "):
         load(path, MIRROR)
 
@@ -345,8 +345,8 @@ def test_blocks_of_a_torn_dump_are_not_taken_for_those_of_a_later_edition(tmp_pa
     clear(path, MIRROR)
     clear(path, MIRROR, long)
     with path.open("r+b") as raw:
-        raw.seek(lost * BLOCK_BYTES)  # the second edition is in half 0
-        raw.write(bytes(BLOCK_BYTES))
+        raw.seek(lost * JOURNAL_BLOCK_BYTES)  # the second edition is in half 0
+        raw.write(bytes(JOURNAL_BLOCK_BYTES))
     mark = Mark(LARGE[0], 1, True)
     with contextlib.closing(JournalFile(path, MIRROR)) as file:
         assert file.begin(file.read())
@@ -365,12 +365,12 @@ def test_any_prefix_of_the_writes_is_a_journal(cut: int) -> None:
     data = b"".join(block.data for block in blocks)
     kept = data[: cut * 2048]
     halves[1][: len(kept)] = kept
-    if len(kept) < BLOCK_BYTES:
+    if len(kept) < JOURNAL_BLOCK_BYTES:
         with pytest.raises(JournalDamaged):
             journal.read(MIRROR, [journal.blocks_of(bytes(half)) for half in halves])
         return
     bitmap, _ = journal.read(MIRROR, [journal.blocks_of(bytes(half)) for half in halves])
-    assert len(bitmap.marks) == min(len(kept) // BLOCK_BYTES - 1, 4)
+    assert len(bitmap.marks) == min(len(kept) // JOURNAL_BLOCK_BYTES - 1, 4)
 
 
 class SlowEvents:

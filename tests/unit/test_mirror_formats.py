@@ -158,7 +158,7 @@ def test_every_prefix_of_the_writes_gives_a_cover_of_what_was_in_use(
         more, place = journal.append(MIRROR, place, batch)
         writes += more
         ends.append(len(writes))
-    halves = [bytearray(64 * journal.BLOCK_BYTES), bytearray(64 * journal.BLOCK_BYTES)]
+    halves = [bytearray(64 * journal.JOURNAL_BLOCK_BYTES), bytearray(64 * journal.JOURNAL_BLOCK_BYTES)]
     for block in first:
         _put(halves, block)
     whole = data.draw(st.integers(0, len(writes)))
@@ -181,8 +181,8 @@ def test_every_prefix_of_the_writes_gives_a_cover_of_what_was_in_use(
         assert bitmap in prefixes
 
 
-def _put(halves: list[bytearray], block: journal.Block, length: int = journal.BLOCK_BYTES) -> None:
-    start = block.position.number * journal.BLOCK_BYTES
+def _put(halves: list[bytearray], block: journal.Block, length: int = journal.JOURNAL_BLOCK_BYTES) -> None:
+    start = block.position.number * journal.JOURNAL_BLOCK_BYTES
     halves[block.position.edition % 2][start : start + length] = block.data[:length]
 
 
@@ -191,7 +191,7 @@ def test_a_journal_of_another_mirror_or_of_nothing_is_not_trusted() -> None:
     half = blocks[0].data
 
     with pytest.raises(journal.JournalDamaged):
-        journal.read(MIRROR, [journal.blocks_of(each) for each in (half, bytes(journal.BLOCK_BYTES))])
+        journal.read(MIRROR, [journal.blocks_of(each) for each in (half, bytes(journal.JOURNAL_BLOCK_BYTES))])
     with pytest.raises(journal.JournalDamaged):
         journal.read(MIRROR, [journal.blocks_of(b""), journal.blocks_of(b"")])
 

@@ -197,8 +197,8 @@ def _open_all_folders(root: int) -> None:
     while folders:
         folder = folders.pop()
         with beneath.opened(root, folder, os.O_RDONLY | os.O_DIRECTORY, also=_ELSEWHERE) as fd:
-            # Most files are in directories without subdirectories. The link count shows those, except on Btrfs, where
-            # it is always 1. They need not be listed.
+            # A directory without subdirectories need not be listed, and most files are in such directories. Its link
+            # count is 2. (On Btrfs the count is always 1, so all directories are listed there.)
             if fd is None or (folder and os.fstat(fd).st_nlink == _LINKS_OF_A_LEAF):
                 continue
             with os.scandir(fd) as entries:

@@ -32,7 +32,7 @@ from farmd.mirror.activitylog.extents import (
     Mark,
 )
 
-BLOCK_BYTES = 4096
+JOURNAL_BLOCK_BYTES = 4096
 _MAGIC = b"FZJ2"
 _HEAD = struct.Struct("<4sI16sQIIH2x")
 """Magic, CRC-32 of what follows, the mirror's identity, edition, block number, blocks in the dump, bytes of lines."""
@@ -42,7 +42,7 @@ _LINE = struct.Struct("<BBHHI")
 _EVERYTHING, _LAST_SEEN = 0, 255
 _COMPARE, _OFF = 1, 2
 """Flags of a Mark, and of an EverythingMark."""
-_LINES_BYTES = BLOCK_BYTES - _HEAD.size
+_LINES_BYTES = JOURNAL_BLOCK_BYTES - _HEAD.size
 """How many bytes of lines fit into one block."""
 _MOST_BAD_BLOCKS = 8
 """The reader looks past this many bad blocks in a row. To read on to the end of a half would delay each promotion."""
@@ -106,12 +106,14 @@ def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
 
 def blocks_of(half: bytes) -> Half:
     """A half that is in memory."""
-    return lambda: (half[at : at + BLOCK_BYTES] for at in range(0, len(half) - BLOCK_BYTES + 1, BLOCK_BYTES))
+    return lambda: (
+        half[at : at + JOURNAL_BLOCK_BYTES] for at in range(0, len(half) - JOURNAL_BLOCK_BYTES + 1, JOURNAL_BLOCK_BYTES)
+    )
 
 
 def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
     head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.dump_blocks, len(chunk))
-    data = (head + chunk).ljust(BLOCK_BYTES, b"\0")
+    data = (head + chunk).ljust(JOURNAL_BLOCK_BYTES, b"\0")
     crc = zlib.crc32(data[_CRC_END:])
     return Block(position, data[:4] + struct.pack("<I", crc) + data[_CRC_END:])
 
@@ -145,7 +147,7 @@ def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitm
 
 def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition, bytes] | None:
     """The position after block `number` of a half, and the packed lines in the block; None if the block is bad."""
-    if len(data) < BLOCK_BYTES:
+    if len(data) < JOURNAL_BLOCK_BYTES:
         return None
     magic, crc, owner, edition, at, dump_blocks, length = _HEAD.unpack_from(data)
     if magic != _MAGIC or owner != mirror or at != number or zlib.crc32(data[_CRC_END:]) != crc:

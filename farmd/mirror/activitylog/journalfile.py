@@ -14,11 +14,11 @@ from farmd.base.durable import write_all
 from farmd.base.slots import reserve
 from farmd.mirror.activitylog import journal
 from farmd.mirror.activitylog.extents import Bitmap, Line
-from farmd.mirror.activitylog.journal import BLOCK_BYTES, Block, BlockPosition, JournalDamaged
+from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, Block, BlockPosition, JournalDamaged
 
 HALF_BYTES = 16 << 20
-_HALF_BLOCKS = HALF_BYTES // BLOCK_BYTES
-_READ_BYTES = 16 * BLOCK_BYTES
+_HALF_BLOCKS = HALF_BYTES // JOURNAL_BLOCK_BYTES
+_READ_BYTES = 16 * JOURNAL_BLOCK_BYTES
 _STEP_BITS = 28
 """An edition's number has 64 bits, so there is room for 2**35 editions."""
 
@@ -73,7 +73,7 @@ class JournalFile:
             return False
         if blocks:
             first = blocks[0].position
-            offset = (first.edition % 2) * HALF_BYTES + first.number * BLOCK_BYTES
+            offset = (first.edition % 2) * HALF_BYTES + first.number * JOURNAL_BLOCK_BYTES
             write_all(self._fd, b"".join(block.data for block in blocks), offset)
         self._position = end
         return True

@@ -53,7 +53,8 @@ class LogKeeper:
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `has_unsynced_data`: the journal says "everything" only because of `ActivityLog.mark_unsynced_data`.
-        `synced` gets a number when both disks are synced; the log then waits for `may_forget`.
+        `await_tally` numbers each sync of both disks, and calls `synced` with that number. The log forgets what was
+        synced only when the agent has called `may_forget` with that number.
         """
         self.fs, self._tell, self._failed = fs, tell, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0

@@ -196,8 +196,8 @@ class MirrorEventType(StrEnum):
     STOPPED = "mirror.stopped"
     SIGNALLED = "mirror.signalled"
     MOUNTED_AGAIN = "mirror.mounted-again"
-    """Somebody unmounted the directory or its cover, or made the cover writable. If the copy was uncovered, a primary
-    steps down."""
+    """Somebody unmounted the directory or its cover, or made the cover writable. The *cover* hides the copy from
+    programs (`farmd.mirror.datapath.covers`). If the copy was uncovered, a primary steps down."""
     DISK_FAILED = "mirror.disk-failed"
     DISK_HANGS = "mirror.disk-hangs"
     DISK_ANSWERS = "mirror.disk-answers"

@@ -5,17 +5,19 @@
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
 counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
-resync overwrites. *Consistent*: the copy holds the data as they were at one moment. Such a copy may still be older than
-the peer's.
+resync overwrites. A node *follows* the primary while it is its target or its secondary. *Consistent*: the copy holds
+the data as they were at one moment. Such a copy may still be older than the peer's.
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
 `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
 most one node acknowledges writes without its peer. After a resync both copies are equal. When both nodes and the
-arbiter run, one node can be promoted.
+arbiter run, one node can be promoted, if need be with `--accept`.
 
 **Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
-may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead.
+may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. The
+operator's arbiter has a register on each node (see `arbiter`). With it the guarantees hold only if the administrator
+promotes the right node.
 
 **Rules.**
 

@@ -65,7 +65,10 @@ class MirrorRecord:
 
     @property
     def half_synced(self) -> bool:
-        """A resync has begun to overwrite the copy and has not ended, its disk has failed, or it was uncovered."""
+        """A resync has begun to overwrite the copy and has not ended, its disk has failed, or it was uncovered.
+
+        *Uncovered*: programs could write to the copy without the mirror (`farmd.mirror.datapath.covers`).
+        """
         return not self.consistent and self.generation != BLANK
 
 

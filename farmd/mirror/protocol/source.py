@@ -27,8 +27,9 @@ def why_no_resync(state: MirrorState) -> str:
         )
         return (
             f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
-            f"and has not changed since the copies were in sync, replace it with that of {peer}: `status` there names "
-            "the path. When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
+            f"and has not changed since the copies were in sync, replace it with that of {peer}: `status` there shows "
+            "where that copy is, in the line `copy here`. "
+            "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if theirs is not None and theirs.hangs:

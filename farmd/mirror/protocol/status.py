@@ -39,7 +39,7 @@ class MirrorStatus:
     may_promote_either: bool
     """Nobody is primary, both copies are equal, and the core knows no reason to prefer one of the nodes."""
     why: str
-    """One sentence: the copies are in sync, or why they are not."""
+    """For people: the copies are in sync, or why they are not and what to do."""
 
 
 def status_of(state: MirrorState) -> MirrorStatus:

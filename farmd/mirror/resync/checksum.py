@@ -4,10 +4,12 @@
 Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
-In a resync the caller must record the target as not consistent before that pass, and as consistent only after it. A
-repair (`only`, with changes frozen) need not: it writes only acknowledged contents. Nothing else may
-write to the target meanwhile. The source may be in use: a file that changes while it is read is read again, and
-reported if it changes each time.
+In a resync the caller must record the target as not consistent before that pass, and as consistent only after it.
+Nothing else may write to the target during a pass. The source may be in use: a file that changes while it is read is
+read again, and reported if it changes each time.
+
+A *repair* is a copying pass over the paths in `Options.only`, with changes frozen. The caller need not record the
+target as not consistent for it: the target gets only contents that the primary has acknowledged.
 """
 
 from __future__ import annotations

@@ -56,7 +56,11 @@ class Op(IntEnum):
     LINK = 6
     """This path is another name of the file `to`."""
     ASK = 7
-    """Answer with digests of the blocks in these ranges. `whole`: make a regular file if there is none."""
+    """Answer with digests of the blocks in these ranges.
+
+    `whole` (also in FILE; the sender's `may_make_anew`): make the file anew if there is no regular file, or if it has
+    more than `n` names.
+    """
     FILE = 8
     """Size and attributes of a regular file. The DATA and ZERO frames that follow belong to it."""
     DATA = 9

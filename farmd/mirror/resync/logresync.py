@@ -158,8 +158,8 @@ class LogResync:
     def _mark(self, paths: set[bytes]) -> None:
         """Put paths into this node's log before the target changes them.
 
-        If this resync is interrupted, the target's log might not name these paths any more: it holds the handles of the
-        files that were replaced.
+        The target's log names files by handle, and a file that this resync makes anew gets a new handle. So after an
+        interruption the target's log might not name these paths.
         """
         if extents := list(extents_of_names(self._root, paths)):
             with self._keeper.changing_for("the resync") as log:

@@ -66,7 +66,7 @@ class LogResyncTarget:
             Op.ZERO: self._make_hole,
             Op.END: self._end_file,
             Op.META: self._set_attributes,
-            Op.CONFIRM: self._sync,
+            Op.CONFIRM: self._confirm,
         }
 
     def run(self, bitmap: Meta) -> None:
@@ -235,7 +235,7 @@ class LogResyncTarget:
             else:
                 attributes.apply(fd, meta["a"])
 
-    def _sync(self, meta: Meta, _: bytes) -> None:
+    def _confirm(self, meta: Meta, _: bytes) -> None:
         self._end_file({}, b"")
         if meta.get("durable"):
             beneath.sync_each(self._file_systems)

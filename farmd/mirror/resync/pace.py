@@ -98,7 +98,7 @@ class Controller:
     """How many samples in a row had a low rate."""
     to_ignore: int = 0
     """How many more samples to ignore."""
-    why: str = "it begins"
+    why: str = "this work has just begun"
 
     @classmethod
     def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> Controller:
@@ -115,13 +115,13 @@ class Controller:
         if changes_ns is None and syncs_ns is None:
             rate, why = self.rate_bytes_s * RISE_IDLE, "nobody writes"
         elif times == math.inf:
-            rate, why = 0.0, "measuring how long writes take without it"
+            rate, why = 0.0, "measuring how long writes take without this work"
         elif times > self.pace.slowdown:
             fall = min(max((self.pace.slowdown - 1) / (times - 1), MOST_FALL), LEAST_FALL)
-            rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without it"
+            rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without this work"
             changes, syncs, to_ignore = replace(changes, now_ns=None), replace(syncs, now_ns=None), IGNORED_SAMPLES
         else:
-            rate, why = self.rate_bytes_s * RISE, "writes are hardly slower than without it"
+            rate, why = self.rate_bytes_s * RISE, "writes are hardly slower than without this work"
         rate = _within(self.pace, rate)
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
         return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)

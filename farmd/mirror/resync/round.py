@@ -132,7 +132,8 @@ class RoundSender:
         for path in missing:
             self._missing_there(path)
         if answer.get("more"):
-            raise LogWrong("the activity log", "the peer lacks many files that it names", "Everything is compared")
+            cause = "the peer lacks many files that it should have according to this log"
+            raise LogWrong("the activity log", cause, "Everything is compared")
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""

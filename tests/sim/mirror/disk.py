@@ -132,7 +132,7 @@ class JournalFile:
     def __init__(self, real: bool) -> None:
         self._real = real
         self._bitmap = self._torn = Bitmap()
-        self._halves = [bytearray(HALF_BLOCKS * journal.BLOCK_BYTES) for _ in range(2)]
+        self._halves = [bytearray(HALF_BLOCKS * journal.JOURNAL_BLOCK_BYTES) for _ in range(2)]
         self._position: journal.BlockPosition | None = None
         self._edition = 0
 
@@ -182,6 +182,6 @@ class JournalFile:
         assert bitmap in (self._bitmap, self._torn), "the journal that was read is not the one that was written"
         return bitmap
 
-    def _put(self, block: journal.Block, length: int = journal.BLOCK_BYTES) -> None:
-        start = block.position.number * journal.BLOCK_BYTES
+    def _put(self, block: journal.Block, length: int = journal.JOURNAL_BLOCK_BYTES) -> None:
+        start = block.position.number * journal.JOURNAL_BLOCK_BYTES
         self._halves[block.position.edition % 2][start : start + length] = block.data[:length]

@@ -215,7 +215,7 @@ def _thawed_early(progress: ResyncProgress) -> Iterator[ResyncStep]:
         yield step
 
 
-_receive_bitmap, _sync = LogResync._receive_bitmap, LogResyncTarget._sync
+_receive_bitmap, _confirm = LogResync._receive_bitmap, LogResyncTarget._confirm
 
 
 def _bitmap_dropped(self: LogResync) -> None:
@@ -224,7 +224,7 @@ def _bitmap_dropped(self: LogResync) -> None:
 
 
 def _never_durable(self: LogResyncTarget, meta: Meta, data: bytes) -> None:
-    _sync(self, meta | {"durable": False}, data)
+    _confirm(self, meta | {"durable": False}, data)
 
 
 def _only_what_is_made(removed: int, made: int) -> list[int]:
@@ -288,7 +288,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
     Mutant.LOG_IGNORED: [(LogResync, "_receive_bitmap", _bitmap_dropped)],
     Mutant.SOURCE_UNSYNCED: [(round_module, "sync_file_system", _nothing)],
-    Mutant.TARGET_UNSYNCED: [(LogResyncTarget, "_sync", _never_durable)],
+    Mutant.TARGET_UNSYNCED: [(LogResyncTarget, "_confirm", _never_durable)],
     Mutant.PATH_UNMARKED: [(LogResync, "_mark", _nothing)],
     Mutant.STRAY_NAME_KEPT: [(LogResyncTarget, "_keep_only", _nothing)],
     Mutant.STALE_COPY: [(logresync, "resync_steps", _without(ResyncStep.FREEZE))],
