@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The checksum engine's interface for Python. Plain declarations only, because cffi reads this file, too.
+// A *run* (also *pass*) compares two trees over a connection. The *source* is the side whose tree counts (source.c).
+// The *target* leads the run, and may make its own tree equal (target.h).
 #ifndef CHECKSUM_API_H
 #define CHECKSUM_API_H
 
@@ -37,8 +39,8 @@ struct checksum_options {
 	// Not 0: the memo is valid for all runs that give this number, even through different mounts. The caller keeps
 	// the file system mounted while it uses the number.
 	uint64_t memo_scope;
-	// A file that says that the copy is still as before the resync. The target empties it durably before its first
-	// change. NULL: none.
+	// While this file is not empty, the target's copy is still as before the resync. The target empties the file
+	// durably before its first change. NULL: none.
 	const char *before_path;
 	const char *excluded; // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
 	uint32_t mode;	      // the target decides; the source ignores mode, reads, resume and probe_bytes

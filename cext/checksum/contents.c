@@ -15,7 +15,8 @@
 // job_begin() lifts this limit for a file with little data.
 #define ZEROS_MAX (256ull << 20)
 
-// Says that the target's `inode` has the contents of this `version` of the source's file when `round` begins.
+// A key for `equal_files`. It means: when `round` begins, the target's `inode` has the contents of this `version` of
+// the source's file.
 static struct digest equal_key(const struct target *target, uint64_t version, uint64_t inode, unsigned int round)
 {
 	uint64_t words[3] = {version, inode, round};
@@ -23,8 +24,8 @@ static struct digest equal_key(const struct target *target, uint64_t version, ui
 	return digest_of(&target->run.secret, words, sizeof(words));
 }
 
-// Lets the next round skip this file, in case a busy file makes it list the directory again. If the allocation fails,
-// the file is compared again.
+// If another file of the directory changes meanwhile, the next round lists the directory again. This lets that round
+// skip this file. If the allocation fails, the file is compared again.
 static void note_equal(struct target *target, uint64_t version, uint64_t inode)
 {
 	hashset_add(&target->equal_files, equal_key(target, version, inode, target->round + 1));

@@ -132,8 +132,9 @@ int file_again(struct target *target, const struct file_job *job)
 	return list_again(target, job->folder, job->name);
 }
 
-// Adds all of a directory but its busy files to the memo. Otherwise one busy file would make each later run read all of
-// its neighbours. This is no work for a scanner thread, because this thread adds to `busy_files` without a lock.
+// Adds a directory to the memo, except its *busy* files: those that changed while they were compared. Otherwise one
+// busy file would make each later run read all of its neighbours. A scanner thread must not do this, because the
+// calling thread adds to `busy_files` without a lock.
 static void note_calm_files(struct target *target, const struct folder *folder)
 {
 	struct scan scan = {.run = &target->run,

@@ -30,9 +30,9 @@ struct links {
 struct linked_inode *links_find(const struct links *links, uint64_t source);
 // The source inode whose copy this target inode is; 0: none so far.
 uint64_t links_owner(const struct links *links, uint64_t target);
-// Notes the target inode and a path for `source`. -1 without memory.
+// Stores the target inode and a path for `source`. -1 without memory.
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path);
-// Notes another name of the inode that had no difference. -1 without memory.
+// Adds a name that had no difference to the inode's list `alike`. -1 without memory.
 int links_keep(struct linked_inode *inode, const char *path);
 void links_free(struct links *links);
 

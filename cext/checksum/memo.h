@@ -5,6 +5,7 @@
 // when the inode changes: inode number, birth time, ctime, mtime, size, mode, owner, link count, device. If *both*
 // sides have a name's stamp in memos with the same id, the name was equal then and is unchanged since: both copies
 // are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
+// To *note* a name is to add its stamp to the memo.
 //
 // A copying pass writes a *partial* memo. If the pass succeeds, it *commits* that memo, which then is the *kept* memo.
 // The partial memo of an interrupted pass may name files whose data have not reached the target's disk yet.

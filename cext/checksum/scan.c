@@ -17,7 +17,7 @@ int scan_open(int folder, const char *name)
 	return fd < 0 && errno == EPERM ? openat(folder, name, flags) : fd;
 }
 
-// Notes that the entry cannot be read. Returns 0 for a lasting error, and -1 and errno if the entry is only changing.
+// Marks the entry as unreadable. Returns 0 for a lasting error, and -1 and errno if the entry is only changing.
 // ENOENT: the entry has vanished. EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a
 // program has a file lease on the file.
 static int skip(struct examined *found, int code)

@@ -30,6 +30,7 @@ struct folder {
 	int has_busy;	       // the contents of a file changed meanwhile: only its other files are for the memo
 };
 
+// A regular file whose contents are being compared, segment by segment.
 struct file_job {
 	struct file_job *next;
 	struct folder *folder;
@@ -52,6 +53,7 @@ struct file_job {
 	char name[];
 };
 
+// The source's list of one directory, while the target takes it in. `self`: the directory's own metadata in that list.
 struct listing {
 	struct folder *folder;
 	int fd; // -1: not opened yet, or this is a reporting pass and the target has no such directory
@@ -160,8 +162,8 @@ struct verdict {
 };
 int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict);
 struct links *links_of(struct target *target, const struct listing *listing);
-// Notes that the source's inode has this name, and that its copy on the target is `inode`. `inode` is 0 if a reporting
-// pass found no copy.
+// Enters in the table of hard links that the source's inode has this name, and that its copy on the target is `inode`.
+// `inode` is 0 if a reporting pass found no copy.
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 	       uint64_t inode);
 int meta_same(const struct meta *a, const struct meta *b);

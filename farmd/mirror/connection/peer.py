@@ -203,7 +203,7 @@ class MirrorPeer:
             self._listener.close()
 
     async def _greeted(self, sock: socket.socket) -> None:
-        """Read a caller's greeting. Follow a control connection; give any other to `on_socket`."""
+        """Read a caller's greeting. Listen to a control connection; give any other to `on_socket`."""
         caller = "a caller that is gone"
         try:
             caller = sock.getpeername()[0]
