@@ -245,11 +245,16 @@ def _engine(it: Victims, node: str) -> None:
 
 
 def _farmd(it: Victims, node: str) -> None:
-    """farmd is stopped on the primary, for longer than an engine waits for it; the application runs on all the time."""
+    """farmd is stopped on the primary, for longer than an engine waits for it.
+
+    An application that has files open stays there. Samba has none between two clients, so the other server gets it.
+    """
     must(it.lab, node, "systemctl", "stop", "farmd")
     time.sleep(GRACE_S + FAREWELL_S + 15)
     must(it.lab, node, "systemctl", "start", "farmd")
-    it.wait_in_order(node)
+    for one in it.each():
+        has_moved = "samba" in one.units and state(it.lab, other(node), "samba").startswith(SERVES)
+        one.wait_in_order(other(node) if has_moved else node)
 
 
 def _headless(it: Victims, node: str) -> None:
