@@ -37,7 +37,10 @@ def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
     elif status.get("trouble"):
         is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
         severity = "error" if is_down else "warning"
-        yield ProblemData(severity=severity, text=f"{name}: {status['trouble']}", next_step=look, order="look")
+        text = f"{name}: {status['trouble']}"
+        if status.get("resync_halted"):
+            text += f". It is not in sync: {status['why']}"
+        yield ProblemData(severity=severity, text=text, next_step=look, order="look")
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"
         text = f"{name} is not in sync: {status['why']}"

@@ -356,7 +356,9 @@ class Mirrors(Part):
         """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""
         for number, node in enumerate(self.nodes.get(name, ()), start=1):
             text = text.replace(f"node {number}", node)
-        return text.replace("resync NAME", f"resync {name}").replace("verify NAME", f"verify {name}")
+        for verb in ("resync", "verify", "diff"):
+            text = text.replace(f"{verb} NAME", f"{verb} {name}")
+        return text
 
     def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
         """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""

@@ -294,6 +294,15 @@ def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> Non
         assert "read-only" in two.status()["trouble"]
 
 
+def test_promote_on_a_read_only_disk_says_that_the_peer_is_primary() -> None:
+    with TwoNodes("erp", second="tmpfs") as nodes:
+        begin(nodes)
+        subprocess.run(["mount", "-o", "remount,ro", nodes.two.second], check=True)
+        said = " ".join(nodes.two.refused("promote").split())
+        assert "node 1 is primary" in said
+        assert "promote the other node" not in said
+
+
 def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:
     with TwoNodes("ero", second="tmpfs") as nodes:
         one, two = nodes.nodes

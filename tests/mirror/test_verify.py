@@ -175,7 +175,7 @@ def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
         assert differences(one.data, two.data) == []
 
 
-@pytest.mark.parametrize("way_out", ["repair", "accept"])
+@pytest.mark.parametrize("way_out", ["resync", "accept"])
 def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_out: str) -> None:
     with TwoNodes("vnp") as nodes:
         one, two = nodes.nodes
@@ -188,17 +188,20 @@ def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_o
         two.ctl("stop")
         two.ctl("start")
         two.wait("naming the way out", lambda status: "Promote node 1" in status["why"])
-        one.wait("saying the same", lambda status: "Promote this node, and run" in status["why"])
+        one.wait("saying the same", lambda status: "Promote node 1" in status["why"])
+        assert all("cannot know which copy is right" in node.status()["why"] for node in nodes.nodes)
         refusal = two.refused("promote")
-        assert "`farmctl mirror verify m --repair`" in refusal
+        assert "cannot know which copy is right" in refusal
+        assert "`farmctl mirror resync m`" in refusal
         assert "--accept stale" in refusal
-        if way_out == "repair":
+        if way_out == "resync":
             one.ctl("promote")
+            one.ctl("resync", "--no-wait")
+            two.wait("rid of the finding", lambda status: not status["trouble"])
             one.wait_in_sync()
-            one.ctl("verify", "--repair")
             one.ctl("demote")
         two.ctl("promote", *(["--accept", "stale"] if way_out == "accept" else []))
-        assert (two.data / "table").read_text() == ("right" if way_out == "repair" else "wrong")
+        assert (two.data / "table").read_text() == ("right" if way_out == "resync" else "wrong")
 
 
 NEVER_BEGINS = """

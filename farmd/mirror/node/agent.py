@@ -101,6 +101,7 @@ class Agent:
         self.secondary = SecondarySide(config, files, self._children.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
+        self.resync.last_verify.on_dispute = lambda is_so: self.post(on.CopiesDisputed(is_so))
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
@@ -146,6 +147,8 @@ class Agent:
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.tell()
+            if self.core.phase is MirrorPhase.PRIMARY:  # The finding may hold back the resync, which also tells it.
+                self.resync.last_verify.remind_peer()
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
         else:
@@ -202,7 +205,7 @@ class Agent:
                 await self.secondary.stop()
                 self._post_if_unchanged()
             case do.StartResync():
-                self._connection_tasks.start(self._resync_peer(command.session))
+                self._connection_tasks.start(self._resync_peer(command))
             case do.Checkpoint():
                 self._connection_tasks.start(self.primary.checkpoint(command.session))
             case do.MayForget():
@@ -232,6 +235,8 @@ class Agent:
             await asyncio.to_thread(self.journal.sync)
         if self.journal.is_untrusted:
             self._post_disk_failed()
+        if self.resync.last_verify.differences:
+            self.post(on.CopiesDisputed(True))
         self.post(on.Recovered(log_usable=self.journal.recover(is_new=self.files.record.record is None)))
         if path := self.journal.bypassed:
             self.post(on.CopyTouched(path))
@@ -298,11 +303,11 @@ class Agent:
         if (record := await self.snapshot.restore()) is not None:
             self.post(on.CopyIsIntact(record, from_snapshot=True))
 
-    async def _resync_peer(self, session: int) -> None:
+    async def _resync_peer(self, command: do.StartResync) -> None:
         try:
-            await self.resync.run(self.primary, self._epoch())
+            await self.resync.run(self.primary, self._epoch(), only_from_log=command.only_from_log)
             self.trouble = ""
-            self.post(on.ResyncSent(session))
+            self.post(on.ResyncSent(command.session))
         except (OSError, TimeoutError, FarmError) as error:
             self.trouble = f"the resync failed: {reason_and_file(error)}"
             _log.warning("%s", self.trouble)

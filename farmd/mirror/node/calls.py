@@ -162,10 +162,10 @@ class AgentCalls:
         if (silence := agent.questions.silence()) is not None:
             raise silence
         await agent.primary.keep_covered()
-        if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
-            await asyncio.to_thread(refuse_read_only, agent.config, agent.folder)
         await self._wait_for_peer_or_its_loss()
         is_led = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
+        if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
+            await asyncio.to_thread(refuse_read_only, agent.config, agent.folder, is_led=is_led)
         if order.accept is Accept.NOTHING and agent.core.record.consistent and not is_led:
             agent.failover.refuse_promotion()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving

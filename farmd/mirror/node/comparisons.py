@@ -210,6 +210,7 @@ class Comparisons:
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
+                self._post(on.CopiesDisputed(False))  # A person has chosen: a resync may finish this repair.
                 await primary.note_repair(begins=True)
                 again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
                 if found:

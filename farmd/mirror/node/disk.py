@@ -84,8 +84,11 @@ class RecordFile:
         os.close(self._fd)
 
 
-def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if the file system of a replicated directory takes no changes, as ext4 does after an error."""
+def refuse_read_only(config: MirrorConfig, folder: Path, *, is_led: bool = False) -> None:
+    """Raise Refused if the file system of a replicated directory takes no changes, as ext4 does after an error.
+
+    `is_led`: the peer is connected, and is primary.
+    """
     for each in config.directories:
         place = backing(folder, each)
         try:
@@ -94,7 +97,11 @@ def refuse_read_only(config: MirrorConfig, folder: Path) -> None:
             if error.errno not in (errno.EROFS, errno.EIO):
                 continue
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
-            raise Refused(each.path, cause, f"{_how_to_remount(place)}. Or promote the other node") from error
+            mend = why_unreachable(config, folder) or _how_to_remount(place)  # as the status says
+            mend = mend[0].upper() + mend[1:]
+            if is_led:
+                raise Refused("promote", f"node {config.other} is primary", mend) from error
+            raise Refused(each.path, cause, f"{mend}. Or promote the other node, unless it is primary") from error
 
 
 def _how_to_remount(place: Path) -> str:

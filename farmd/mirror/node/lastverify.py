@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from pathlib import Path
 
 from farmd.base.errors import reason
@@ -26,6 +27,8 @@ class LastVerify:
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / FILE)
+        self.on_dispute: Callable[[bool], None] = lambda _: None
+        """Is told with each finding whether it has differences."""
         self.differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""
@@ -64,6 +67,7 @@ class LastVerify:
             self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
 
     def _save(self) -> None:
+        self.on_dispute(self.differences > 0)
         if self.differences or self._not_compared:
             self._flag.set(json.dumps(self._message()).encode())
         else:
@@ -106,6 +110,7 @@ class LastVerify:
         )
         if self.differences:
             step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; a handover does not"
+            step += ". If the secondary is lost meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"
             step = (

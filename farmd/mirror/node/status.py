@@ -127,19 +127,28 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
         return "the disk of this copy has failed a read or a write", step
     if agent.resync.last_verify.doubts_this_copy(agent.core.record.history):
-        step = f"Promote {peer}, and run `farmctl mirror verify {name} --repair` there"
-        return f"the last verify found that this copy differs from that of {peer}", step
+        return f"the last verify found that this copy differs from that of {peer}", _how_to_choose(agent)
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
         step = "Promote this node: its copy is the newer one" if agent.core.status().newer == "this" else step
         return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
-        step = f"Promote this node, and run `farmctl mirror verify {name} --repair` here"
-        return f"the last verify found that the copy of {peer} differs from this one", step
+        return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
     if agent.peer.has_unreachable_copy and not agent.hanging_disk:
         step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
         return f"the copy of {peer} cannot serve until its file system is mended", step
     return None
+
+
+def _how_to_choose(agent: Agent) -> str:
+    """The way out if nobody is primary, and a verify has found differences. It loses no write, whichever is right."""
+    last = agent.core.record.history[-1].node
+    return (
+        "farmd cannot know which copy is right: look at both. `status` shows each in the line `copy here`. "
+        f"Promote node {last}, which was primary last: that overwrites nothing that differs. "
+        f"If a file of the other node is right, copy it over that of node {last}. "
+        f"Then run `farmctl mirror resync {agent.config.name}` on node {last}: it overwrites the other copy"
+    )
 
 
 def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]:

@@ -66,6 +66,7 @@ from farmd.mirror.protocol.commands import Command, Connect, Disconnect, MirrorE
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     ClaimAnswered,
+    CopiesDisputed,
     CopyIsIntact,
     CopyTouched,
     DiskFailed,
@@ -205,6 +206,8 @@ class MirrorCore:
                 self._on_failure(event.cause)
             case CopyIsIntact():
                 target.on_copy_intact(self._state, event)
+            case CopiesDisputed():
+                source.on_disputed(self._state, is_so=event.is_so)
             case CopyTouched():
                 target.on_touched(self._state, event.path)
             case DiskSpace():
@@ -236,7 +239,7 @@ class MirrorCore:
     def _on_lost(self, now_ns: int) -> None:
         state = self._state
         state.session = state.peer_hello = state.sent_hello = state.tally_goal = None
-        state.handed_over = False
+        state.handed_over = state.was_in_sync = False
         state.peer_due_ns = FAR_NS
         target.on_lost(state)
         if state.phase is MirrorPhase.PRIMARY:

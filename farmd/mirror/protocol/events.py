@@ -110,6 +110,13 @@ class VerifyEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class CopiesDisputed:
+    """Whether a verify has found differences, and no person has chosen the right copy yet."""
+
+    is_so: bool
+
+
+@dataclass(frozen=True, slots=True)
 class LocalFailure:
     """This node's disk, data path or mount has failed, so the node cannot go on in its role."""
 
@@ -178,6 +185,7 @@ Event = (
     | Flushed
     | ServingEnded
     | VerifyEnded
+    | CopiesDisputed
     | LocalFailure
     | DiskFailed
     | DiskHangs

@@ -123,8 +123,8 @@ def differs(state: MirrorState) -> Refused:
         "promote",
         f"the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
         "damaged, and this copy may also be stale",
-        f"Promote {peer}, and run `farmctl mirror verify NAME --repair` there; only if it is lost for good, or this "
-        "copy is the right one",
+        "farmd cannot know which copy is right: look at both. Promote the node with the right one, and run "
+        f"`farmctl mirror resync NAME` there. Only if this copy is the right one, or {peer} is lost for good",
         Accept.STALE.word,
     )
 

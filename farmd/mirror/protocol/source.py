@@ -32,6 +32,14 @@ def why_no_resync(state: MirrorState) -> str:
             "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
+    if _may_destroy_good_copy(state):
+        return (
+            f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
+            "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
+            "If the files here are right, run `farmctl mirror resync NAME` here. "
+            f"If a file of {peer} is right, first copy it over the one here: `status` there shows where that copy is, "
+            "in the line `copy here`. It lacks what programs have written since the copies were in sync"
+        )
     if theirs is not None and theirs.hangs:
         return f"the disk of {peer} hangs. A resync begins by itself when that disk answers again"
     if theirs is not None and theirs.full and theirs.consistent:
@@ -40,6 +48,29 @@ def why_no_resync(state: MirrorState) -> str:
             "here instead, run `farmctl mirror resync NAME` here: it removes them there, too"
         )
     return ""
+
+
+def _may_destroy_good_copy(state: MirrorState) -> bool:
+    """Whether a resync may overwrite what a verify has found different, before a person has chosen the right copy.
+
+    After a planned change of roles it does not: the activity logs then name only what programs have written since.
+    """
+    theirs = state.peer_hello
+    if not state.is_disputed or theirs is None:
+        return state.is_disputed
+    is_planned = state.was_in_sync and state.log_usable and theirs.log_usable and theirs.consistent
+    return not (is_planned and not theirs.touched) and not _is_given_up(theirs)
+
+
+def _is_given_up(theirs: Hello) -> bool:
+    """The peer's copy is blank, or a comparison of everything has begun to overwrite it."""
+    return theirs.generation.epoch == 0
+
+
+def on_disputed(state: MirrorState, *, is_so: bool) -> None:
+    """An order to resync that is older than the finding does not count."""
+    state.is_disputed = is_so
+    state.is_resync_forced &= not is_so
 
 
 def is_resync_halted(state: MirrorState) -> bool:
@@ -53,6 +84,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     if state.peer_sync is not PeerSync.NONE or (not state.is_resync_forced and why_no_resync(state)):
         return
     record = state.record
+    state.is_disputed &= not _is_given_up(theirs)
     if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
         # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
         # would then deny this node's next claim to go on alone. Only this node has a copy, so this node may claim
@@ -100,7 +132,7 @@ def on_ready(state: MirrorState) -> None:
     if state.peer_sync is PeerSync.ASKED and state.session is not None:
         state.peer_sync = PeerSync.COPYING
         state.peer_due_ns = FAR_NS
-        state.out.append(StartResync(state.session))
+        state.out.append(StartResync(state.session, only_from_log=state.is_disputed))
 
 
 def on_sent(state: MirrorState, now_ns: int) -> None:
@@ -133,6 +165,7 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
         return
     is_resynced = state.record.peer_stale  # else the peer was in sync already, and only confirms that
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
+    state.was_in_sync = True
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:
         state.publish(
@@ -161,14 +194,14 @@ def on_space_freed(state: MirrorState) -> None:
     Do that only if both disks were full when the peer was lost. Otherwise the peer's disk may simply be smaller, and
     the resync would never end.
     """
-    if state.phase is MirrorPhase.PRIMARY and state.lost_when_full and not state.disk_failed:
+    if state.phase is MirrorPhase.PRIMARY and state.lost_when_full and not (state.disk_failed or state.is_disputed):
         state.is_resync_forced |= state.peer_hello is not None and state.peer_hello.full
 
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
     """An order to resync: disconnect the peer, and compare everything when it is back."""
     if by_person:  # A person vouches for this copy. The agent's own order must not overrule `why_no_resync`.
-        state.is_resync_forced, state.disk_failed = True, False
+        state.is_resync_forced, state.disk_failed, state.is_disputed = True, False, False
     else:
         state.log_usable = False
     if state.session is not None:

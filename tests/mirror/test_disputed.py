@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A verify has found the primary's file damaged. Only a person's order overwrites the good copy on the secondary."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from farmd.daemon.mirrorproblems import mirror_problems
+from tests.mirror.nodes import TwoNodes, begin, equal
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+
+def dispute(nodes: TwoNodes) -> None:
+    """Node 1 is primary, and has "wrong". Node 2 has "right", and the activity logs name the file."""
+    begin(nodes)
+    (nodes.one.places["data"] / "table").write_text("wrong")
+    (nodes.two.data / "table").write_text("right")
+    nodes.one.ctl("verify", code=3)
+    nodes.two.wait("knowing it", lambda status: "this copy differs" in status["why"])
+
+
+@pytest.mark.parametrize("mishap", ["uncovered", "secondary dies", "primary dies"])
+def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str) -> None:
+    with TwoNodes("dsp") as nodes:
+        one, two = nodes.nodes
+        dispute(nodes)
+        if mishap == "uncovered":
+            subprocess.run(["umount", str(two.places["data"])], check=True)
+        else:
+            victim = one if mishap == "primary dies" else two
+            victim.kill()
+            victim.ctl("start")
+        if mishap == "primary dies":
+            one.wait("warning", lambda status: "cannot know which copy is right" in status["why"])
+            one.ctl("promote")
+        status = one.wait("halted", lambda status: status["resync_halted"] and status["peer"]["consistent"] is not None)
+        (one.places["data"] / "newer").write_text("only here")
+
+        [problem] = mirror_problems(status | {"wanted": True})  # These tests run agents unsupervised.
+        for said in ("no resync to node 2 begins by itself", "`farmctl mirror resync m`", "`copy here`"):
+            assert said in problem["text"]
+        assert "table" in {each["path"] for each in one.ctl("diff")["findings"]}
+        assert (two.data / "table").read_text() == "right"
+
+        (one.places["data"] / "table").write_text("right")
+        one.ctl("resync", "--no-wait")
+        equal(nodes, one)
+        assert (two.data / "newer").read_text() == "only here"
+
+
+def test_swap_and_repair_mend_the_old_primary() -> None:
+    with TwoNodes("dsw") as nodes:
+        one, two = nodes.nodes
+        dispute(nodes)
+        one.ctl("swap")
+        two.wait("leading", lambda status: status["role"] == "primary" and status["in_sync"])
+        assert (one.data / "table").read_text() == "wrong", "a handover, as by a drain, is no choice of a copy"
+        two.ctl("verify", "--repair")
+        assert (one.data / "table").read_text() == "right"
+        equal(nodes, two)
