@@ -49,6 +49,8 @@ class AnswerFault:
     """The VIP whose local route is gone."""
     arpless: str = ""
     """The interface whose ARP was switched off."""
+    without_link_local: str = ""
+    """The interface that has IPv6 addresses, but no link-local one."""
 
 
 class AnswerWatch:
@@ -82,7 +84,7 @@ class AnswerWatch:
         """Look at this network namespace; returns what was mended. Raises KernelError."""
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-                found = [*self._of_links(config, ask), *self._of_vips(config)]
+                found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config)]
                 is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         except OSError as error:
             raise refused("routes", error.errno or 0) from error
@@ -101,6 +103,8 @@ class AnswerWatch:
             self._tried.add(fault)  # Once only: a VIP that came and went each second would harm its clients.
             if fault.arpless:
                 changes += setup.switch_arp_on(fault.arpless)
+            if fault.without_link_local:
+                changes += setup.add_link_local(fault.without_link_local)
             if fault.unrouted is not None:
                 changes += setup.renew(config, fault.unrouted)
         return changes
@@ -146,6 +150,22 @@ class AnswerWatch:
                 yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
             elif far is KernelWay.NONE and vip in self._had_router:
                 yield _without_default_route(config, vip.version)
+
+
+def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
+    """To answer from a VIP, the kernel asks for the neighbour's MAC address from a link-local address, or not at all.
+
+    An interface without any IPv6 address may be meant for IPv4 only. A tunnel has no neighbours to ask.
+    """
+    if not any(vip.version == 6 for vip in config.host_vips):
+        return
+    there = places()
+    for name in config.interfaces:
+        own = [address for address, names in there.items() if address.version == 6 and name in names]
+        if own and not any(address.is_link_local for address in own) and uses_arp(name, ask):
+            text = f"{name} has no IPv6 link-local address (fe80::), so new IPv6 clients get no answer from this node"
+            step = f"Add one, with a number N that no other host has: `ip address add fe80::N/64 dev {name}`"
+            yield AnswerFault(text, step, is_sure=True, without_link_local=name)
 
 
 def forget(config: FarmConfig) -> None:

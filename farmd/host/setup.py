@@ -38,7 +38,7 @@ from farmd.base.errors import KernelError
 from farmd.config.farmconfig import FarmConfig
 from farmd.host.addresses import places
 from farmd.host.hostchanges import FILE, HostChanges, discard, load, save
-from farmd.host.linkioctl import NO_ARP, number_of
+from farmd.host.linkioctl import NO_ARP, mac_of, number_of
 from farmd.host.netlink import GONE, attempt, talk
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
@@ -130,6 +130,24 @@ def switch_arp_on(name: str) -> list[str]:
     """Undo `ip link set NAME arp off`. Raises KernelError."""
     talk(f"interface {name}", lambda route: route.link("set", index=number_of(name), flags=0, change=NO_ARP))
     return [f"ARP was switched off on {name}"]
+
+
+def add_link_local(name: str) -> list[str]:
+    """Give an interface the link-local address that Linux makes of its MAC address (EUI-64). Raises KernelError.
+
+    The address is as unique as the MAC address, so clients need not wait for duplicate address detection.
+    """
+
+    def add(route: Any) -> list[str]:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+            mac = mac_of(name, ask)
+        address = ip_address(b"\xfe\x80" + bytes(6) + bytes((mac[0] ^ 2, *mac[1:3], 0xFF, 0xFE, *mac[3:])))
+        call = partial(route.addr, "add", index=number_of(name), address=str(address), prefixlen=64, flags=_IFA_F_NODAD)
+        if attempt(call, {errno.EEXIST}):
+            return []
+        return [f"{name} had no IPv6 link-local address, and has {address} now"]
+
+    return talk(f"interface {name}", add)
 
 
 def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tuple[str, ...]:

@@ -13,10 +13,11 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base.errors import KernelError
 from farmd.config import farmfile
 from farmd.daemon import hostkeeper
 from farmd.daemon.hostkeeper import HostKeeper
-from farmd.host import interfaces
+from farmd.host import interfaces, setup
 from farmd.model.nodes import MemberState
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -216,6 +217,43 @@ def test_a_local_route_and_arp_are_mended(kept: KeptHost, command: str, vip: str
         assert kept.answers(vip)
         assert kept.after(1) == (True, "")
     assert [call.args[0] for call in kept.tell.mock_calls] == ["host.mended"] * 2
+
+
+@pytest.mark.parametrize("when", ["before the start", "later"])
+def test_a_missing_link_local_address_is_added_and_no_client_moves(kept: KeptHost, when: str) -> None:
+    """So a farm in which all nodes lack it serves on, too."""
+    if when == "later":
+        kept.start()
+    kept.host.shell("sysctl -w net.ipv6.conf.eth0.addr_gen_mode=1")
+    kept.host.ip("-6 address flush dev eth0 scope link")
+    if when == "later":
+        assert not kept.answers(VIPS[1])
+    else:
+        kept.start()
+    assert kept.after(7) == (True, "")
+    assert kept.answers(VIPS[1])
+    assert all(call.kwargs["serves"] for call in kept.engine.ask.mock_calls if call.args == ("host",))
+
+
+def test_a_node_that_cannot_get_a_link_local_address_hands_over(
+    kept: KeptHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kept.start()
+    monkeypatch.setattr(setup, "add_link_local", MagicMock(side_effect=KernelError("eth0", "refused", "")))
+    kept.host.ip("-6 address flush dev eth0 scope link")
+    serves, problems = kept.after(7)
+    assert (serves, "eth0 has no IPv6 link-local address" in problems) == (False, True)
+
+
+@pytest.mark.parametrize("lacking", ["VIP", "address"])
+def test_no_link_local_address_is_added_where_ipv6_is_not_used(kept: KeptHost, lacking: str) -> None:
+    kept.host.shell("sysctl -w net.ipv6.conf.eth0.addr_gen_mode=1")
+    kept.host.ip("-6 address flush dev eth0" + " scope link" * (lacking == "VIP"))
+    if lacking == "VIP":
+        kept.config = replace(kept.config, vips=kept.config.vips[:1])
+    kept.start()
+    assert kept.after(7) == (True, "")
+    assert "fe80" not in kept.host.ip("address show eth0")
 
 
 def test_arp_that_was_always_off_stays_off(kept: KeptHost) -> None:
