@@ -12,7 +12,7 @@ from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
 from farmd.daemon.hindered import START_FARMD, hindered_problems, hindrance_of, is_standby
-from farmd.daemon.voterchange import is_overdue, roll_in_force, voter_change
+from farmd.daemon.voterchange import is_overdue, no_vote_to_spare, roll_in_force, voter_change
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -268,6 +268,7 @@ def _problems(
         )
     if len(config.voters) == 2 and config.profile is Profile.EXCLUSIVE and not has_third_vote(config):
         yield _two_votes(config)
+    yield from no_vote_to_spare(config, report)
     if not report.exclusive and config.profile is Profile.AVAILABLE:
         is_back = any(member["state"] == MemberState.JOINING for member in members)
         mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"

@@ -6,13 +6,13 @@ The voters change only when every live member has the new roll on its disk. Unti
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig
 from farmd.model.answers import ProblemData
-from farmd.model.nodes import SILENT, NodeId
+from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.view import NO_BALLOT, NO_ROLL, Roll
 
 _USUAL_NS = 5_000_000_000
@@ -58,3 +58,20 @@ def is_overdue(report: EngineReport, now_ns: int) -> bool:
 def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
     names = {member.id: member.name for member in config.members}
     return listed([names.get(node, f"the former member number {node}") for node in sorted(nodes)])
+
+
+def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
+    """A warning if members that were never heard vote, and so the farm cannot lose another server.
+
+    Among up to three voters, everybody expects that of one absent server.
+    """
+    roll, states = roll_in_force(config, report), {peer.id: peer.state for peer in report.peers}
+    heard = {node for node, state in states.items() if state not in SILENT}
+    voters = [member for member in config.members if member.id in roll.voters]
+    unseen = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) is MemberState.UNSEEN]
+    if len(voters) > 3 and unseen and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
+        yield ProblemData(
+            severity="warning",
+            text=f"the farm lacks the vote of {listed(unseen)}: if one more voter fails, all servers stop serving",
+            next_step="Start what is missing. `farmctl remove NODE` takes out a member that does not exist",
+        )

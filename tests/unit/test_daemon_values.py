@@ -148,6 +148,17 @@ def test_a_change_that_is_applied_needs_no_second_apply() -> None:
     assert problem["next_step"] == "The change is applied. If this lasts, see `farmctl status` on node3"
 
 
+@pytest.mark.parametrize(("heard", "warns"), [(2, False), (3, True), (4, False)])
+def test_absent_voters_that_leave_no_vote_to_spare_are_named(heard: int, warns: bool) -> None:
+    config, report, nodes = farms.config(), farms.report(farms.view()), [NodeId(number) for number in range(5)]
+    members = tuple(replace(config.me, id=node, name=f"node{node + 1}") for node in nodes)
+    config = replace(config, members=members, voters=frozenset(nodes))
+    report = replace(report, peers=tuple(replace(report.peers[0], id=node) for node in nodes[:heard]))
+    texts = [one["text"] for one in farm_status(config, report, NOW_NS, LocalFacts(()))["problems"]]
+    said = [text for text in texts if "if one more voter fails" in text]
+    assert ["node4 and node5" in text for text in said] == [True] * warns
+
+
 def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     config = replace(farms.config(), voters=frozenset(farms.NODES[:2]))
     found = farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"]
