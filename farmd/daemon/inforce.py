@@ -258,6 +258,14 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
         raise Refused("this change", cause, step)
 
 
+def check_nobody_dropped(before: FarmConfig, edited: FarmConfig) -> None:
+    """Refused if an edit that nobody has applied lacks a member: a starting farmd cannot tell whether it runs."""
+    stay = {member.id for member in edited.members}
+    if gone := [member.name for member in before.members if member.id not in stay]:
+        cause = f"it has an edit that nobody has applied. That edit would put {listed(gone)} out of the farm"
+        raise Refused(str(edited.path), cause, "`farmctl remove NODE` takes a member out")
+
+
 def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
     """As `check_members`, for the roll on this disk: the voters of `before` may not be in force yet."""
     stay, text = {member.id for member in after.members}, store.roll()

@@ -33,7 +33,7 @@ from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
-from farmd.daemon.inforce import LocalConfigs, check_members, install, load_files, reloaded, with_interfaces
+from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import address_faults, lacking_flood
 from farmd.daemon.openid import OpenIdDesk
@@ -208,7 +208,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Refused if `newest` would put this server in a farm of its own, or remove too many voters."""
+    """Refused if `newest` would put this server in a farm of its own, or remove a member."""
     config, used = newest.config, archive.used()
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:
@@ -219,7 +219,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
             raise Refused(str(config.path), cause, "If you mean it, make the edit again, and see `farmctl diff`")
         # A stored text has passed these checks at an earlier reload.
         if (stored := ConfigStore(config.state_dir).find(newest.id, config)) is None:
-            check_members(before, config)
+            check_nobody_dropped(before, config)
         known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
         rings = [KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in known]
         rings += [stored.ring] if stored else []  # A reload that waits for a view.

@@ -188,18 +188,21 @@ def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
         farm._configs.newest = step
 
 
-def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("numbers", "names"), [((1, 2), "node2 and node3"), ((2,), "node3")])
+def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
+    tmp_path: Path, numbers: tuple[int, ...], names: str
+) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     before = KeyedConfig.load(path)
     folder.note_used(before.config)
     arguments = argparse.Namespace(config=path, as_ordered=False)
-    without(path, 1, 2)
+    without(path, *numbers)
     edited = path.read_text()
 
     newest, _, told = main._load(arguments)
 
     assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
-    assert "without node2 and node3 too few voters" in told
+    assert f"would put {names} out of the farm" in told
     path.write_text(edited)
     ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
-    assert len(main._load(arguments)[0].config.members) == 1, "it was reloaded, and farmd ended then"
+    assert len(main._load(arguments)[0].config.members) == 3 - len(numbers), "it was reloaded, and farmd ended then"
