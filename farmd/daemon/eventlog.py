@@ -83,7 +83,7 @@ class EventLog:
         event = EventData(id=self.last_id + 1, at=at, type=kind, text=text, data=values)
         self._ring.append(event)
         self._store()
-        self._wake()
+        self.wake()
         return event
 
     def note(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
@@ -126,11 +126,12 @@ class EventLog:
     def close(self) -> None:
         """Let every waiting reader go and close the file; `since` still answers."""
         self._closed = True
-        self._wake()
+        self.wake()
         self._disk.do(self._close_file)
         self._disk.finish(_LAST_S)
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """Let the readers go that wait now."""
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)

@@ -32,7 +32,7 @@ from farmd.host.launch import Launcher, SystemdUnits
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 from farmd.revisions.files import ClusterFiles
-from farmd.revisions.folder import snapshot
+from farmd.revisions.folder import edits_aside, snapshot
 
 if TYPE_CHECKING:
     from farmd.daemon.farm import LocalFarm
@@ -110,6 +110,10 @@ class Daemon:
             raise fault
         self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
         self.is_applied = False
+
+    def edits_aside(self) -> list[Path]:
+        """Edits that a reload does not read, though the person who orders it may mean them."""
+        return edits_aside(self._config_path)
 
     def reload_revision(self) -> None:
         """`reload` for a revision that is installed. Nobody orders that twice, so farmd tries again if it must wait."""
@@ -205,6 +209,9 @@ class Daemon:
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if self._stop.is_set():  # Open requests need the parts and the line to the engine, so they end first.
+            self.events.wake()
+            await asyncio.wait([served])
         if self.farm is not None:
             if self.farm.is_leaving and not self.is_stopped:  # The leave may have begun after a reload was accepted.
                 await asyncio.wait([ends[-1]], timeout=_LEAVE_S)

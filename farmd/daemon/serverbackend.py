@@ -44,9 +44,13 @@ class ServerBackend:
     async def reload(self) -> Operation:
         """Put farm.toml as it is now in force; ConfigError if it is not valid."""
         await self._daemon.reload_edit()
-        return Operation(
-            accepted=True, text="farm.toml is valid; what nodes must agree on is in force when all of them have it"
-        )
+        lost = [
+            f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
+            f"`farmctl events` says why. If you mean that edit, copy it back and reload again; else delete it"
+            for kept in self._daemon.edits_aside()
+        ]
+        valid = "farm.toml is valid; what nodes must agree on is in force when all of them have it"
+        return Operation(accepted=True, text=". ".join(lost) or valid)
 
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""

@@ -38,6 +38,7 @@ class SocketCensus(Part):
         self._nat = NatWatch(config, hash_key)
         self._old = OldConnections(config)
         self._moved = asyncio.Event()
+        self._looking = asyncio.Lock()
 
     def wake(self) -> None:
         """Buckets have moved: time to count again."""
@@ -61,11 +62,16 @@ class SocketCensus(Part):
             await is_set_within(self._moved, to_next(_HOLDING_EVERY_S if holding else _EVERY_S))
             self._moved.clear()
 
+    async def take(self, report: EngineReport) -> Census:
+        """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
+        async with self._looking:
+            return await asyncio.to_thread(self._look, report)
+
     async def _count(self, report: EngineReport) -> bool:
         await asyncio.to_thread(self._old.look, report)
         if not self._engine.goes_by_our_config(report):
             return False
-        census = await asyncio.to_thread(self._look, report)
+        census = await self.take(report)
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.whole:  # Report zero connections only when that is certain.

@@ -114,12 +114,14 @@ def finish(
     here = None
     with suppress(FarmError):  # Files that do not parse count as an edit, too.
         here = read(farmfile.load(farm_toml))
-    if (own or here not in [one.revision.files for one in archive.all()]) and farm_toml.exists():
-        kept = farm_toml.with_name(EDITED)
+    kept = farm_toml.with_name(EDITED)
+    if is_edited := (own or here not in [one.revision.files for one in archive.all()]) and farm_toml.exists():
         with writing(kept, "See `df`"):
             replace_file(kept, farm_toml.read_bytes())
         tell(f"farm.toml was edited here and not applied: the edit is now {kept}")
     put(newest.revision.files, farm_toml, own)
+    if is_edited:
+        _mark(kept)
     with writing(farm_toml, "See `df`"):
         archive.set_installed(newest.revision)
     return True
@@ -169,7 +171,26 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
             replace_file(kept, data, mode=0o600)
         said += f"; the edited {kept.stem} is kept as {kept}"
     put(back, farm_toml, own=used.farm_toml)
+    for name in edits:
+        _mark(farm_toml.with_name(name))
     return said
+
+
+def edits_aside(farm_toml: Path) -> list[Path]:
+    """The edits that farmd has put aside, if nobody has written the files since that took their place."""
+    found = []
+    for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY)):
+        with suppress(OSError):
+            if kept.stat().st_mtime_ns == kept.with_suffix("").stat().st_mtime_ns:
+                found.append(kept)
+    return found
+
+
+def _mark(kept: Path) -> None:
+    """For `edits_aside`: give an edit the time of the file that took its place. That outlasts a restart of farmd."""
+    with suppress(OSError):
+        written_ns = kept.with_suffix("").stat().st_mtime_ns
+        os.utime(kept, ns=(written_ns, written_ns))
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:

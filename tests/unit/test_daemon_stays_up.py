@@ -7,6 +7,7 @@ import argparse
 import errno
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -59,6 +60,18 @@ os.execv = execv
 main.main()
 """
 """A farmd whose farm.toml gets another delivery just when it starts again."""
+RESTARTS_IN_AN_ORDER = """
+import asyncio
+from farmd.daemon import backend, main
+set_weight = backend.DaemonBackend.set_weight
+async def late(self, *arguments):
+    self._daemon.start_again()
+    await asyncio.sleep(0.2)
+    return await set_weight(self, *arguments)
+backend.DaemonBackend.set_weight = late
+main.main()
+"""
+"""A farmd that begins to start again just after it has got an order."""
 
 
 @contextmanager
@@ -170,6 +183,33 @@ def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(tmp_
         until("the next one serves", lambda: serves(client))
         assert "external" not in edited.read_text()
         assert (farmfile.load(config), engine_of(config)) == (reloaded, engine)
+        for _ in range(2):  # Each reload starts another farmd.
+            assert f"NOT reloaded: farmd had put it aside as {edited}" in client.reload().data["text"]
+            until("the next one serves", lambda: serves(client))
+        config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
+        assert client.reload().data["text"].startswith("farm.toml is valid")
+
+
+def test_a_reload_counts_the_connections_afresh_before_it_takes_another_number(tmp_path: Path) -> None:
+    config = write_farm(tmp_path, interface="eth0")
+    with Namespace() as namespace, farmd_in(namespace, config) as client:
+        namespace.ip("link set lo up")
+        namespace.ip("address add 10.77.0.11/24 dev eth0")
+        until("it serves", lambda: serves(client))
+        config.write_text(config.read_text().replace("number = 0", "number = 1"))
+        place = ("10.77.0.11", 80)
+        with (
+            namespace.run(socket.create_server, place),
+            namespace.run(socket.create_connection, place),
+            pytest.raises(FarmError, match="resets its connections"),
+        ):
+            client.reload()
+
+
+def test_an_order_that_is_under_way_when_farmd_starts_again_is_answered(tmp_path: Path) -> None:
+    with farmd(tmp_path, ("-c", RESTARTS_IN_AN_ORDER)) as client:
+        until("it serves", lambda: serves(client))
+        assert client.set_weight("node1", 30, None).data["text"] == "node1 has the weight 30"
 
 
 def test_farmd_comes_up_on_a_host_that_cannot_have_all_that_farm_toml_gives_it(tmp_path: Path) -> None:
