@@ -35,7 +35,7 @@ from farmd.daemon.misfits import lacking_flood
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
-from farmd.daemon.refusals import refuse_dark_restart, refuse_dark_weights
+from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights
 from farmd.daemon.registers import Registers
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus
@@ -208,6 +208,7 @@ class LocalFarm:
         if there:
             check_node_table(newest.config, self._config)
             refuse_dark_weights(self._config, newest.config, view)
+            refuse_busy_witness(self._config, newest.config, there, view)
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):
             cause = "the other nodes still use the old key, so this node would drop out and reset its connections"
             raise Refused(str(newest.config.key_file), cause, KEY_BACK)

@@ -123,6 +123,18 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
             raise _unserved(group.name)
 
 
+def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeId, int], view: View | None) -> None:
+    """Refuse to make another node a witness while it has connections, or takes new clients.
+
+    `after` would come into force without that node's consent. Its number in `there` may be seconds old.
+    """
+    witnesses = {member.id for member in after.members} - {member.id for member in after.nodes}
+    for node in (node for node in now.nodes if node != now.me and node.id in witnesses and node.id in there):
+        if there[node.id] or (view is not None and any(view.weight(group.index, node.id) for group in now.groups)):
+            cause = f"it makes {node.name} a witness, which resets the connections there"
+            raise Refused(str(after.path), cause, f"Run `farmctl drain {node.name}` first")
+
+
 def _unserved(group: str) -> Refused:
     cause = f"no node would serve group {group}, as the others are drained, away or have the weight 0"
     return Refused("this change", cause, "See `farmctl status`, and first let another node serve")

@@ -22,6 +22,7 @@ from farmd.daemon.farm import LocalFarm
 from farmd.daemon.part import Part
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
+from tests.unit import farms
 from tests.unit.alone import write_farm
 
 
@@ -159,6 +160,20 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
     with pytest.raises(Refused, match="without node3 nobody would serve"):
         farm.check(elsewhere, {0: 0, 1: 1})
     farm.check(elsewhere, {0: 0})  # Nobody serves before it, either.
+
+
+def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    known = KeyedConfig.load(path)
+    farm: Any = object.__new__(LocalFarm)
+    farm._config, farm._configs = known.config, SimpleNamespace(newest=known)
+    path.write_text(path.read_text().replace("number = 2\n", 'number = 2\nrole = "witness"\n'))
+    edited, drained = KeyedConfig.load(path), farms.view(drained=frozenset(farms.NODES[2:]))
+    for connections, view in ((0, farms.view()), (1, drained)):
+        with pytest.raises(Refused, match="it makes node3 a witness"):
+            farm.check(edited, {0: 0, 1: 0, 2: connections}, view)
+    farm.check(edited, {0: 1, 1: 1, 2: 0}, drained)
+    farm.check(edited, {0: 1, 1: 1}, farms.view())
 
 
 def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
