@@ -259,11 +259,18 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def check_nobody_dropped(before: FarmConfig, edited: FarmConfig) -> None:
-    """Refused if an edit that nobody has applied lacks a member: a starting farmd cannot tell whether it runs."""
+    """Refused if an edit that nobody has applied lacks a member, or makes a witness of a node.
+
+    A starting farmd cannot tell whether that server runs and has connections.
+    """
     stay = {member.id for member in edited.members}
     if gone := [member.name for member in before.members if member.id not in stay]:
         cause = f"it has an edit that nobody has applied. That edit would put {listed(gone)} out of the farm"
         raise Refused(str(edited.path), cause, "`farmctl remove NODE` takes a member out")
+    serve = {node.id for node in edited.nodes}
+    if idle := [node.name for node in before.nodes if node.id not in serve]:
+        cause = f"it has an edit that nobody has applied. That edit would make a witness of {listed(idle)}"
+        raise Refused(str(edited.path), cause, "Drain that node, then run `farmctl apply`")
 
 
 def check_roll(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:

@@ -208,7 +208,7 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Refused if `newest` would put this server in a farm of its own, or remove a member."""
+    """Refused if `newest` would put this server in a farm of its own, or end another server's service."""
     config, used = newest.config, archive.used()
     with suppress(ConfigError):  # Another release of farmd wrote `used`.
         if used is None:

@@ -22,6 +22,7 @@ from farmd.daemon.farm import LocalFarm
 from farmd.daemon.part import Part
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
+from farmd.revisions.revision import Revision
 from tests.unit import farms
 from tests.unit.alone import write_farm
 
@@ -201,6 +202,32 @@ def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
     for ring in (added, replace(added, active=9), replace(added, keys={9: bytes(32)}, active=9)):
         farm.check(step := KeyedConfig(known.config, ring), {0: 1, 1: 1})
         farm._configs.newest = step
+
+
+def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_into_force(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    folder.note_used(KeyedConfig.load(path).config)
+    text = path.read_text()
+    without(path, 2)
+    files = folder.read(KeyedConfig.load(path).config)
+    path.write_text(text)
+    folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "remove node3", files))
+
+    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert (len(newest.config.members), told) == (2, "")
+
+
+def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    before = KeyedConfig.load(path)
+    folder.note_used(before.config)
+    path.write_text(path.read_text().replace('name = "node3"', 'name = "node3"\nrole = "witness"'))
+
+    newest, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert newest.id == before.id
+    assert "would make a witness of node3" in told
 
 
 @pytest.mark.parametrize(("numbers", "names"), [((1, 2), "node2 and node3"), ((2,), "node3")])
