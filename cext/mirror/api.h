@@ -173,7 +173,7 @@ struct receiver_config {
 	uint64_t stream_id;
 	uint64_t epoch;
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
-	int receiver_folder;  // folder with the flag file "untrusted", set when this node's disk fails; or -1
+	int receiver_folder;  // folder with the files "untrusted" and "before" (syncs.c); or -1
 };
 
 struct receiver_result {

@@ -274,6 +274,9 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 		fid_drop(receiver, frame->fid);
 		return 0;
 	}
+	if (frame->op != WIRE_BIND && frame->op != WIRE_SYNC && frame->op != WIRE_SYNCFS &&
+	    (error = note_change(receiver)))
+		return error;
 	job.receiver = receiver;
 	job.frame = frame;
 	job.on = job.other = NULL;

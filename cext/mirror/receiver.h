@@ -54,6 +54,7 @@ struct receiver {
 	struct bound_inode **table;
 	int open_files, open_limit;
 	struct intake intake; // only the thread that reads the stream uses it
+	bool has_changed;     // the same; see note_change()
 	_Atomic uint64_t
 	    acked; // the primary was told that all up to this frame is applied; no other access depends on it
 	pthread_mutex_t send_lock; // acks come from several threads
@@ -92,6 +93,9 @@ void note_acked(struct receiver *receiver, uint64_t seq);
 // copy from the disk, past the page cache. The kernel reports a failed write only once, and then shows the lost data
 // from that cache.
 void distrust_copy(const struct receiver *receiver);
+// Call this before each change to the copy. The first call empties the file "before" durably: the record in it no
+// longer describes the copy (`CopySnapshot.before`). 0 or -errno.
+int note_change(struct receiver *receiver);
 // Queues an fsync that came in the stream. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);
 struct sync_job *sync_next(struct receiver *receiver); // threads_lock held; the queue must not be empty

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What the secondary's disk must do: the queue of fsyncs that came in the stream, and a flag file if the disk fails.
+// What the secondary's disk must do: the queue of fsyncs that came in the stream, and two files for the agent.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -17,6 +17,20 @@ void distrust_copy(const struct receiver *receiver)
 		return;
 	fsync(fd);
 	fsync(folder);
+}
+
+int note_change(struct receiver *receiver)
+{
+	int folder = receiver->config->receiver_folder;
+
+	if (receiver->has_changed || folder < 0)
+		return 0;
+	AUTO_CLOSE int fd = openat(folder, "before", O_WRONLY | O_TRUNC | O_CLOEXEC);
+
+	if (fd < 0 ? errno != ENOENT : fsync(fd))
+		return -errno;
+	receiver->has_changed = true;
+	return 0;
 }
 
 static int sync_one(const struct receiver *receiver, const struct sync_job *job)

@@ -57,6 +57,7 @@ static int receive(struct stream *stream, int root, struct receiver_result *resu
 	struct receiver_config config = {
 	    .backing = root, .stop_fd = -1, .excluded = "private\nkeep/secret", .stream_id = STREAM_ID, .epoch = EPOCH};
 
+	config.receiver_folder = -1;
 	if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends))
 		abort();
 	one = ends[1];

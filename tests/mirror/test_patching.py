@@ -294,7 +294,7 @@ if caged:
     confine(root, receiver_folder)
 told = {}
 for path in json.loads(sys.argv[3]):
-    target = logtarget.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]))
+    target = logtarget.LogResyncTarget(root, FrameSocket(socket.socketpair()[0]), lambda: None)
     try:
         target._write_inline({"p": path.encode().hex(), "n": 1, "a": json.loads(sys.argv[5])}, b"taken")
         told[path] = "done"

@@ -267,6 +267,7 @@ int main(int count, char **words)
 	struct receiver_config config = {
 	    .backing = root, .fd = ends[0], .stop_fd = -1, .stream_id = STREAM_ID, .epoch = EPOCH};
 
+	config.receiver_folder = -1;
 	srand(1);
 	line = ends[1];
 	pthread_create(&thread, NULL, receive, &config);

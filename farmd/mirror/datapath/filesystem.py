@@ -372,7 +372,7 @@ def receive(
     Returns an errno and a reason, or 0 and "" if nothing failed.
 
     The stream ends if it touches what `excluded` names. If this node's disk fails a write, the flag `untrusted` is set
-    in `receiver_folder` before the primary is told.
+    in `receiver_folder` before the primary is told. The file `before` there is emptied before the first change.
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """
     ffi, lib = library()

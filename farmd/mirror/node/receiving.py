@@ -25,6 +25,7 @@ import socket
 import threading
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
@@ -143,7 +144,8 @@ class Receiving:
                 secured(connection.dup(), _keys(order), order["peer"], server=True) as secure,
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
-                LogResyncTarget(order["root"], link, tuple(order["excluded"])).run(bitmap)
+                on_first_change = partial(_empty, order.get("before", ""))
+                LogResyncTarget(order["root"], link, on_first_change, tuple(order["excluded"])).run(bitmap)
             return passed
         except (FarmError, OSError) as error:
             return passed | {"error": reason_and_file(error)}
@@ -172,6 +174,12 @@ class Receiving:
 
 def _confine(order: Message, fds: list[int]) -> None:
     confine(order["root"], order["receiver_folder"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
+
+
+def _empty(path: str) -> None:
+    """Empty the file `CopySnapshot.before`, if it is there. Durable on return."""
+    with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
+        os.fsync(fd)
 
 
 def _keys(order: Message) -> Keys | None:

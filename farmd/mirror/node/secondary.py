@@ -256,7 +256,6 @@ class SecondarySide:
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
-        order["before"] = f"{receiver_folder}/{self._snapshot.before.name}"
         order["name"] = ", ".join(map(str, self._config.paths))
         # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
         is_whole = changes and not message["only"]
@@ -286,7 +285,6 @@ class SecondarySide:
         async def begin() -> None:
             await self._end_replaced()
             child = await self._receiver(changes=True)
-            self._snapshot.begin_change()
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as bitmap:
                 order = {"root": self._root} | self._common_arguments(message["token"])
                 await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
@@ -343,13 +341,13 @@ class SecondarySide:
 
     def _common_arguments(self, token: int) -> Message:
         keys, peer = self._config.keys, node_name(self._config.other)
-        return {"token": token, "excluded": self._config.exclude, "keys": keys, "peer": peer}
+        before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"
+        return {"token": token, "excluded": self._config.exclude, "keys": keys, "peer": peer, "before": before}
 
     async def _receive_stream(self, sock: socket.socket, message: Message) -> None:
         try:
             await self._end_replaced()
             child = self._with_stream = await self._receiver(changes=True)
-            self._snapshot.begin_change()
             order: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
             order |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
             order["excluded"] = self._config.exclude

@@ -43,11 +43,15 @@ _NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.INLINE, Op.LINK})
 class LogResyncTarget:
     """Applies one resync. `run` blocks; `FrameSocket.abort` from another thread ends it."""
 
-    def __init__(self, root: int, link: FrameSocket, excluded: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, root: int, link: FrameSocket, on_first_change: Callable[[], None], excluded: tuple[str, ...] = ()
+    ) -> None:
         """The primary must not name a path that the patterns in `excluded` match.
 
         The target deletes an excluded path only together with a directory above it.
+        It calls `on_first_change` before it first changes the copy, and never if the copy is equal already.
         """
+        self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded
         self._folder: tuple[bytes, int] | None = None
         self._file: tuple[int, Meta] | None = None
@@ -123,7 +127,7 @@ class LogResyncTarget:
             if meta.get("expected"):
                 self._note_missing(meta["p"])
                 return
-            self._clear(path)
+            self._make_way(path)
             make_directory(self._parent(path), _name(path))
         if "names" in meta:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
@@ -132,6 +136,7 @@ class LogResyncTarget:
         with handles.scoped(beneath.open_below(self._root, path, _DIRECTORY)) as fd:
             for name in map(os.fsencode, os.listdir(fd)):
                 if name not in names and not excludes(self._excluded, join(path, name)):
+                    self._begin_change()
                     self._forget_folder()
                     beneath.remove_at(fd, name)
 
@@ -143,7 +148,7 @@ class LogResyncTarget:
         if same and stat.S_ISLNK(mode):
             same = os.readlink(name, dir_fd=self._parent(path)) == bytes.fromhex(meta["to"])
         if not same:
-            self._clear(path)
+            self._make_way(path)
             if stat.S_ISLNK(mode):
                 os.symlink(bytes.fromhex(meta["to"]), name, dir_fd=self._parent(path))
             else:
@@ -172,7 +177,7 @@ class LogResyncTarget:
             return
         if self._is_at(path, wanted):
             return
-        self._clear(path)
+        self._make_way(path)
         with handles.scoped(beneath.open_below(self._root, os.path.dirname(to), os.O_PATH | os.O_DIRECTORY)) as folder:
             name = _name(path)
             os.link(_name(to), name, src_dir_fd=folder, dst_dir_fd=self._parent(path), follow_symlinks=False)
@@ -182,9 +187,10 @@ class LogResyncTarget:
     def _write_inline(self, meta: Meta, data: bytes) -> None:
         with handles.scoped(self._open_or_make(self._path(meta["p"]), meta["n"])) as fd:
             if os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
+                self._begin_change()
                 write_all(fd, data, 0)
                 os.ftruncate(fd, len(data))
-            attributes.apply(fd, meta["a"])
+            self._give_attributes(fd, meta)
 
     def _send_digests(self, meta: Meta, _: bytes) -> None:
         wanted = [(offset, -(-length // BLOCK_BYTES)) for offset, length in meta["r"]]
@@ -206,11 +212,16 @@ class LogResyncTarget:
             return
         self._file = (fd, meta)
         if os.fstat(fd).st_size != meta["size"]:
+            self._begin_change()
             os.ftruncate(fd, meta["size"])
 
     def _write_data(self, meta: Meta, data: bytes) -> None:
-        if self._file is not None:
-            write_keeping_holes(self._file[0], data, int(meta["o"]))
+        if self._file is None:
+            return
+        fd, offset = self._file[0], int(meta["o"])
+        if self._has_changed or os.pread(fd, len(data), offset) != data:
+            self._begin_change()
+            write_keeping_holes(fd, data, offset)
 
     def _make_hole(self, meta: Meta, _: bytes) -> None:
         if self._file is None:
@@ -220,20 +231,26 @@ class LogResyncTarget:
             raise ValueError("a range that no file has")
         with beneath.UnlessGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
+                self._begin_change()
                 punch(fd, offset, length)
 
     def _end_file(self, _: Meta, __: bytes) -> None:
         if self._file is not None:
             (fd, meta), self._file = self._file, None
             with handles.scoped(fd):
-                attributes.apply(fd, meta["a"])
+                self._give_attributes(fd, meta)
 
     def _set_attributes(self, meta: Meta, _: bytes) -> None:
         with beneath.opened(self._root, self._path(meta["p"], root=True), os.O_PATH) as fd:
             if fd is None:
                 self._note_missing(meta["p"])
             else:
-                attributes.apply(fd, meta["a"])
+                self._give_attributes(fd, meta)
+
+    def _give_attributes(self, fd: int, meta: Meta) -> None:
+        if self._has_changed or attributes.read(fd, os.fstat(fd)) != meta["a"]:
+            self._begin_change()
+            attributes.apply(fd, meta["a"])
 
     def _confirm(self, meta: Meta, _: bytes) -> None:
         self._end_file({}, b"")
@@ -243,6 +260,12 @@ class LogResyncTarget:
         self._answer({"missing": missing[:_MOST_MISSING], "more": len(missing) > _MOST_MISSING})
 
     # ---- inside ----
+
+    def _begin_change(self) -> None:
+        """Call this before every change to the copy."""
+        if not self._has_changed:
+            self._on_first_change()
+            self._has_changed = True
 
     def _path(self, text: str, *, root: bool = False) -> bytes:
         path = path_from(text, root=root)
@@ -278,10 +301,16 @@ class LogResyncTarget:
             return os.stat(_name(path), dir_fd=self._parent(path), follow_symlinks=False)
         return None
 
+    def _make_way(self, path: bytes) -> None:
+        """The caller is about to make something at `path`."""
+        self._begin_change()
+        self._clear(path)
+
     def _clear(self, path: bytes) -> None:
         """Remove whatever is at `path`."""
         st = self._stat(path)
         if st is not None:
+            self._begin_change()
             parent = self._parent(path)
             beneath.remove_at(parent, _name(path))
             if stat.S_ISDIR(st.st_mode):
@@ -314,7 +343,7 @@ class LogResyncTarget:
         st = self._stat(path)
         if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= names:
             return self._open_existing(path)
-        self._clear(path)
+        self._make_way(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         return os.open(_name(path), flags, 0o600, dir_fd=self._parent(path))
 

@@ -405,7 +405,6 @@ class SimDataPath:
                 if self.resync_socket is not None and self.resync_socket.token == frame.seq:
                     self.resync_socket.arrived.append(frame.data)
             case "announce" if self.receiving:
-                self.host.note_change()
                 self._receiver = ResyncReceiver(self, frame.seq, self.host.trusted_journal())
             case "resync" if self.receiving:
                 if self._receiver is not None and self._receiver.socket.token == frame.seq:
