@@ -317,7 +317,7 @@ class Resync:
         """Inside this context an answer with this token is expected from the peer.
 
         If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
-        the connection broke.
+        the connection broke. But if the peer only repeats this node's error, raise that error as this node's.
         """
         self._found.clear()
         answered = self._answers[token] = asyncio.get_running_loop().create_future()
@@ -327,8 +327,9 @@ class Resync:
             raise
         except FarmError as error:
             await asyncio.wait([answered], timeout=2)
-            if answered.done() and "error" in answered.result():
-                raise _said_by_peer(answered.result()["error"]) from error
+            answer = answered.result() if answered.done() else {}
+            if "error" in answer and not answer.get("failed_on_source"):
+                raise _said_by_peer(answer["error"]) from error
             raise
         finally:
             self._answers.pop(token).cancel()
