@@ -153,12 +153,17 @@ def cover(
 
 
 @verb()
-def remove(session: Session, name: NameArgument) -> None:
+def remove(
+    session: Session,
+    name: NameArgument,
+    force: Annotated[bool, typer.Option("--force", help="Even if this copy is half-synced")] = False,
+) -> None:
     """Forget this node's part of a stopped mirror. Its directories become ordinary ones again, with their files.
 
-    The other node keeps its part, and goes on without this one.
+    The other node keeps its part, and goes on without this one. Refused if this copy is half-synced: its files may be
+    a mixture of old and new ones.
     """
-    _order(session, name, "remove", {})
+    _order(session, name, "remove", {"force": True} if force else {})
 
 
 @verb()
@@ -309,6 +314,8 @@ def resync(
         _progress(session, data)
         time.sleep(_POLL_S)
     _clear_progress(session)
+    if data["trouble"] not in ("", told):
+        warn([data["trouble"]])
     moved = data["last_resync"] or {}
     session.tell("MirrorResync", moved, f"in sync; {moved.get('bytes_moved', 0) / 1e6:,.1f} MB differed")
 

@@ -31,6 +31,7 @@ from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
+from farmd.mirror.datapath.copystate import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
@@ -53,6 +54,7 @@ _FIELDS = {
     "demote": {"force"},
     "swap": {"force"},
     "stop": {"force"},
+    "remove": {"force"},
     "promote": {"accept"},
     "resync": {"give_up", "rate_bytes_s"},
     "verify": {"repair"},
@@ -151,7 +153,7 @@ class Mirrors(Part):
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.status(name))["role"] != "stopped":
             await self._stop(name, {"for_removal": True})
-        return not (await self._remove(name))["keeps_image"]
+        return not (await self._remove(name, force=True))["keeps_image"]
 
     # ---- the API ----
 
@@ -202,7 +204,7 @@ class Mirrors(Part):
             steps = f"`farmctl module stop {name}`, `systemctl stop farmd`, `systemctl stop farm-mirror@{name}`"
             return {**answer, "text": f"mirror {name} has stopped. {again} {steps}"}
         if verb == "remove":
-            return await self._remove(name)
+            return await self._remove(name, force=bool(body.get("force")))
         return await self.order(name, verb, body)
 
     async def _start(self, name: str) -> Mapping[str, Any]:
@@ -237,13 +239,16 @@ class Mirrors(Part):
         await self._process(name).ended(_STOP_S)
         return answer
 
-    async def _remove(self, name: str) -> Mapping[str, Any]:
-        """Remove the mirror's folder and covers. The files in its directories stay."""
+    async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
+        """Remove the mirror's folder and covers. The files in its directories stay. `force`: see `check_removal`."""
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
-        if not await self._launcher.runs(program):  # Else an earlier order began it, perhaps before farmd's reload.
+        has_begun = await self._launcher.runs(program)  # By an earlier order, perhaps before farmd's reload.
+        if not has_begun:
             os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
+        warnings = await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)
+        if not has_begun:
             try:
                 await self._launcher.start(program)
             except FarmError:
@@ -267,6 +272,7 @@ class Mirrors(Part):
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
             text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
             text += f"Its files are still in the image: `{mount}`"
+        text += warnings
         self._tell("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 

@@ -176,7 +176,8 @@ class MirrorNode:
             raise Failed(done.returncode, done.stderr + self.log())
         if verb == "start" and not self.supervised:
             (self.state / "m" / WANTED).unlink(missing_ok=True)
-        data: dict[str, Any] = json.loads(done.stdout)["data"] if done.stdout and code in (0, 3) else {}
+        first = done.stdout.partition("\n")[0] if verb == "resync" else done.stdout  # It answers again at its end.
+        data: dict[str, Any] = json.loads(first)["data"] if first and code in (0, 3) else {}
         return data | {"stderr": done.stderr}
 
     def refused(self, verb: str, *arguments: str) -> str:

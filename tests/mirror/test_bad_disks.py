@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from farmd.base.handles import scoped
+from farmd.mirror.datapath.copystate import UNTRUSTED
 from farmd.mirror.datapath.covers import BACKING
 from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.node.nodejournal import UNTRUSTED
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run

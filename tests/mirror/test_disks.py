@@ -247,6 +247,20 @@ def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> 
         two.wait_in_sync()
 
 
+def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> None:
+    with TwoNodes("eib", disks=DISKS, disk=VolatileDisk) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        with sick(one), pytest.raises(OSError, match="error"):
+            write(one.data / "table", TABLE)
+        one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+        two.start()
+        said = one.ctl("resync")["stderr"]
+        assert "this node's disk has failed" in said.splitlines()[-1]
+
+
 def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
     with TwoNodes("ers", second="tmpfs") as nodes:
         one, two = nodes.nodes

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from farmd.mirror.datapath.copystate import UNTRUSTED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.node import lastverify
-from farmd.mirror.node.nodejournal import UNTRUSTED
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk
 from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write

@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.mirror.datapath.copystate import UNTRUSTED
 from farmd.mirror.node.disk import RECEIVER_FOLDER
-from farmd.mirror.node.nodejournal import UNTRUSTED, NodeJournal
+from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
@@ -113,7 +114,7 @@ def test_only_a_regular_file_with_a_record_says_that_the_copy_is_untouched(
     PLANTED[what](snapshot.before, raw_disk)
 
     assert [snapshot.record_if_unchanged] == [None]
-    snapshot.begin_change()
+    snapshot.remove_before()
     assert list((folder / RECEIVER_FOLDER).iterdir()) == []
 
 

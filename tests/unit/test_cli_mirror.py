@@ -16,8 +16,13 @@ from farmd.base.errors import BadRequest
 from farmd.cli.main import run
 from farmd.cli.mirrorshow import next_steps, summary
 from farmd.config.mirrorfile import load, size
+from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.protocol.generation import Generation
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.nodes import NodeId
 from tests.unit.fakefarmd import Served, serving
 
 
@@ -181,6 +186,43 @@ def test_a_mirror_that_does_not_run_is_shown_and_named(tmp_path: Path, capsys: p
         code, _, error = _farmctl(capsys, "mirror", verb, "db")
         assert (code, "farmctl mirror start db" in error) == (6, True), verb
         assert _farmctl(capsys, "mirror", verb, "other")[0] == 4
+
+
+@pytest.mark.parametrize("has_snapshot", [True, False])
+def test_a_half_synced_copy_is_not_removed_without_force(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], has_snapshot: bool
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    folder = tmp_path / "mirrors/db"
+    (folder / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
+    if has_snapshot:
+        (folder / SNAPSHOT).touch()
+
+    code, _, error = _farmctl(capsys, "mirror", "remove", "db")
+
+    assert (code, "half-synced" in error, "--accept stale" in error) == (8, True, has_snapshot), error
+    warnings = check_removal(load(folder), folder, force=True)
+    assert ("half-synced" in warnings, f"{tmp_path}/.data.farmd-snapshot" in warnings) == (True, has_snapshot)
+
+
+def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _farmctl(capsys, *_create(tmp_path))
+    folder = tmp_path / "mirrors/db"
+    (folder / BEFORE).parent.mkdir()
+    whole = MirrorRecord(bytes(16), NodeId(1), Generation(1, 1), consistent=True)
+
+    def warnings(record: MirrorRecord) -> str:
+        (folder / "record").write_bytes(encode_slot(record, 0))
+        return check_removal(load(folder), folder, force=False)
+
+    assert warnings(replace(whole, peer_stale=True)) == ""
+    assert "this copy lacks" in warnings(whole)
+    (folder / BEFORE).write_bytes(encode_slot(whole, 0))  # The resync has changed nothing yet.
+    assert warnings(replace(whole, consistent=False)) == warnings(whole)
+    FlagFile(folder / UNTRUSTED).set()
+    assert "files may be damaged" in warnings(whole)
 
 
 def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

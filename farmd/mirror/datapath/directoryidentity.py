@@ -100,9 +100,9 @@ def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: Dire
     cause = f"it is not the directory that this node's copy was in ({_shown(now)}; that one: {_shown(before)})"
     step = (
         "Mount the original, or move it back; files from a backup do not count."
-        f" If it is lost, run `farmctl mirror remove {folder.name} --json` here. If the mirror belongs to a module, it"
-        " then begins anew by itself. If not, create it again with its old --id (data.mirror in that answer),"
-        " and start it"
+        f" If it is lost, run `farmctl mirror remove {folder.name} --force --json` here. If the mirror belongs to a"
+        " module, it then begins anew by itself. If not, create it again with its old --id (data.mirror in that"
+        " answer), and start it"
     )
     return Refused(directory, cause, step)
 

@@ -10,11 +10,12 @@ from farmd.base.clock import boot_ns
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
+from farmd.mirror.datapath.copystate import UNTRUSTED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.node import disk, lastverify
-from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL, UNTRUSTED
+from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.nodes import NodeId

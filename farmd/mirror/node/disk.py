@@ -25,7 +25,7 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 RECEIVER_FOLDER = "receiver"
 """The folder for what the receiving process writes besides the copy: the checksum engine's memos, and two files.
 
-The files are `untrusted` (see `nodejournal`) and `before` (see `snapshot`). A hostile receiver can put anything there.
+The files are `untrusted` and `before` (see `copystate`). A hostile receiver can put anything there.
 So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
 _NO_ROOM_BYTES = 64 << 20

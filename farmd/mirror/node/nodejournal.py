@@ -21,6 +21,7 @@ from farmd.mirror.activitylog.inodepaths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
+from farmd.mirror.datapath.copystate import UNTRUSTED
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.resync.frames import MAX_META, Meta
@@ -36,12 +37,6 @@ The agent sets it in four cases:
 - at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;
 - while it waits for the data path to write "everything" into the journal;
 - in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
-"""
-UNTRUSTED = "receiver/untrusted"
-"""This flag says that the copy's disk has failed a read or a write.
-
-The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
-from the disk and made it equal.
 """
 
 

@@ -13,7 +13,6 @@ restores only a snapshot that still has this fingerprint.
 from __future__ import annotations
 
 import asyncio
-import errno
 import fcntl
 import hashlib
 import itertools
@@ -31,17 +30,16 @@ from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
-from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath.beneath import UnlessGone, open_regular, remove_tree, sync_file_system
+from farmd.config.mirrorfile import MirrorConfig
+from farmd.mirror.datapath.beneath import remove_tree, sync_file_system
+from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
-from farmd.mirror.node.disk import RECEIVER_FOLDER
 from farmd.mirror.protocol.generation import Generation
-from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
-_SNAPSHOT = "snapshot"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
@@ -54,9 +52,8 @@ class CopySnapshot:
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder, self._config = folder, config
-        self._path = folder / "snapshot"
-        self.before = folder / RECEIVER_FOLDER / "before"
-        """The file with the copy's record from before the resync. It is removed or emptied before anything changes."""
+        self._path = folder / SNAPSHOT
+        self.before = folder / BEFORE
         self._fingerprint = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
@@ -71,15 +68,15 @@ class CopySnapshot:
     @property
     def record(self) -> MirrorRecord | None:
         """The record that belongs to the snapshot; None if there is none, or the last look found it damaged."""
-        return None if self._is_damaged else _read(self._path)
+        return None if self._is_damaged else read_record(self._path)
 
     @property
     def record_if_unchanged(self) -> MirrorRecord | None:
         """The record that belongs to the copy itself, if the resync has not changed it yet."""
-        return _read(self.before)
+        return read_record(self.before)
 
-    def begin_change(self) -> None:
-        """Remove the file `before`: the copy is about to change, or has a new record. Durable on return."""
+    def remove_before(self) -> None:
+        """Remove the file `before`: the copy has a new record. Durable on return."""
         if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)
@@ -93,7 +90,7 @@ class CopySnapshot:
         """The agent has written `record`. If the copy is consistent again, remove the snapshot."""
         if not record.consistent:
             return
-        self.begin_change()
+        self.remove_before()
         if record.generation == self._awaited:
             return  # Keep the snapshot for the resync's next try: making a new one would take too long again.
         self.lost = ""
@@ -110,7 +107,7 @@ class CopySnapshot:
         snapshot can be made, because the resync is more important.
         """
         if record is not None:
-            self.begin_change()
+            self.remove_before()
             with suppress(OSError):  # as on a full disk; then the copy counts as half-synced from now on
                 replace_file(self.before, encode_slot(record, 0))
             if record.generation != self._awaited:
@@ -166,16 +163,16 @@ class CopySnapshot:
 
     @property
     def _places(self) -> list[Path]:
-        return [beside(each, _SNAPSHOT) for each in self._config.directories]
+        return [beside(each, SNAPSHOT) for each in self._config.directories]
 
     def _make(self, record: MirrorRecord) -> None:
         self._remove()
         try:
             for each in self._config.directories:
-                if each.own_mount or not can_share(beside(each, _SNAPSHOT)):
+                if each.own_mount or not can_share(beside(each, SNAPSHOT)):
                     self._remove()
                     return
-                share_tree(backing(self._folder, each), beside(each, _SNAPSHOT))
+                share_tree(backing(self._folder, each), beside(each, SNAPSHOT))
             replace_file(self._fingerprint, _fingerprint(self._places))
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
@@ -217,7 +214,7 @@ class CopySnapshot:
     def _restore(self) -> None:
         self._refuse_if_damaged()
         for each in self._config.directories:
-            source, target = beside(each, _SNAPSHOT), backing(self._folder, each)
+            source, target = beside(each, SNAPSHOT), backing(self._folder, each)
             try:
                 _clear_names(source, target)
                 share_tree(source, target, or_copy=True)
@@ -269,25 +266,6 @@ def _clear_names(source: Path, target: Path) -> None:
                 (target / path).unlink()
             elif not stat.S_ISDIR(about.st_mode):
                 remove_tree(target / path)
-
-
-def _read(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if there is none. The receiver can put anything in the place of `before`."""
-    found = None
-    with (
-        UnlessGone(errno.EINVAL),
-        suppress(RecordDamaged),
-        scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
-        scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
-    ):
-        found = decode_slots(os.read(fd, SLOT_BYTES))
-    return found[0] if found else None
-
-
-def beside(directory: Directory, what: str) -> Path:
-    """A hidden folder beside a replicated directory, mostly on the same file system."""
-    path = Path(directory.path)
-    return path.with_name(f".{path.name}.farmd-{what}")
 
 
 def can_share(place: Path) -> bool:

@@ -30,12 +30,12 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message, answer_line, opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.mirror.datapath.beneath import remove_tree
+from farmd.mirror.datapath.copystate import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import Sandbox
-from farmd.mirror.node.snapshot import beside
 
 _CLONE = "trial"
 _MOST_CHARACTERS = 300

@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the files in a mirror's folder say about this node's copy. The agent writes them, and a removal reads them."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import Refused
+from farmd.base.handles import scoped
+from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.mirror.datapath.beneath import UnlessGone, open_regular
+from farmd.mirror.datapath.flagfile import FlagFile
+from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
+
+BEFORE = "receiver/before"
+"""The file with the copy's record from before a resync. The receiving process empties it before any change."""
+SNAPSHOT = "snapshot"
+"""The file with the record of the copy's snapshot. The snapshot's folder has the same word in its name."""
+UNTRUSTED = "receiver/untrusted"
+"""This flag says that the copy's disk has failed a read or a write.
+
+The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
+from the disk and made it equal.
+"""
+_HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
+
+
+def read_record(path: Path) -> MirrorRecord | None:
+    """The record in this file; None if there is none. The receiver can put anything in the place of BEFORE."""
+    found = None
+    with (
+        UnlessGone(errno.EINVAL),
+        suppress(RecordDamaged),
+        scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
+        scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
+    ):
+        found = decode_slots(os.read(fd, 2 * SLOT_BYTES))
+    return found[0] if found else None
+
+
+def beside(directory: Directory, what: str) -> Path:
+    """A hidden folder beside a replicated directory, mostly on the same file system."""
+    path = Path(directory.path)
+    return path.with_name(f".{path.name}.farmd-{what}")
+
+
+def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
+    """What people must know about the copy that a removal leaves, as sentences that each begin with ". ".
+
+    Raises Refused for a half-synced copy, unless `force`: afterwards nothing would tell it from a whole one.
+    """
+    record = _if_readable(folder / "record")
+    if record is None or record.is_blank:
+        return ""
+    has_snapshot = (folder / SNAPSHOT).exists()
+    is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
+    if is_mixed and not force:
+        step = f"Run `farmctl mirror start {config.name}`, and let a resync from the other node end. "
+        if has_snapshot:
+            step += f"If that node is lost, `farmctl mirror promote {config.name} --accept stale` then restores "
+            step += "this copy's last consistent state. "
+        raise Refused(f"mirror {config.name}", _HALF_SYNCED, f"{step}If you do not need these files, use --force")
+    said = []
+    if is_mixed:
+        said.append(f"Warning: {_HALF_SYNCED}")
+    elif not (record.was_primary or record.peer_stale):
+        said.append("If the other node has been primary without this one, this copy lacks what was written there")
+    if FlagFile(folder / UNTRUSTED).is_set:
+        said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
+    if has_snapshot:
+        places = ", ".join(str(beside(each, SNAPSHOT)) for each in config.directories)
+        said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")
+    return "".join(f". {each}" for each in said)
+
+
+def _if_readable(path: Path) -> MirrorRecord | None:
+    with suppress(OSError):  # A mirror on a bad disk must be removable, too.
+        return read_record(path)
+    return None
