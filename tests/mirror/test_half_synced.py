@@ -96,9 +96,17 @@ def test_no_frame_changes_the_copy_before_that_is_noted(tmp_path: Path, change: 
 
 
 NEVER_DONE = """
+import asyncio
+from farmd.mirror.node.secondary import SecondarySide
 from farmd.mirror.protocol import target
-target.on_done = lambda *_: None
+
+async def stop_slowly(self, stop=SecondarySide.stop):
+    await asyncio.sleep(5 * self.receiving)
+    await stop(self)
+
+SecondarySide.stop, target.on_done = stop_slowly, lambda *_: None
 """
+"""No resync ends. The receiver ends as slowly as after a cut cable, so `promote` comes while it ends."""
 
 
 @pytest.mark.parametrize("written", ["never", "before the resync", "into the stream"])

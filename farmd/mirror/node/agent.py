@@ -75,6 +75,11 @@ class Agent:
         self.trouble = ""  # What went wrong last, in words for the status.
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
+        self._urgent: on.Event | None = None
+        """An event that the core gets before those in the queue.
+
+        The receiver may take seconds to end. An order from that time must not find an unchanged copy half-synced.
+        """
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
@@ -139,11 +144,11 @@ class Agent:
 
     async def _step(self) -> None:
         """Wait for an event, or until the core wants to be asked again, and do what it commands."""
-        event: on.Event | None = None
+        event, self._urgent = self._urgent, None
         wait_s = max(0.0, (self.core.next_wakeup_ns() - boot_ns()) / _S)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(wait_s, 3600.0)):
-                event = await self._queue.get()
+                event = event or await self._queue.get()
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.tell()
@@ -203,7 +208,7 @@ class Agent:
                 self.secondary.receiving = await self.snapshot.make(command.before)
             case do.StopReceiving():
                 await self.secondary.stop()
-                self._post_if_unchanged()
+                self._urgent = self._event_if_unchanged()
             case do.StartResync():
                 self._connection_tasks.start(self._resync_peer(command))
             case do.Checkpoint():
@@ -240,7 +245,8 @@ class Agent:
         self.post(on.Recovered(log_usable=self.journal.recover(is_new=self.files.record.record is None)))
         if path := self.journal.bypassed:
             self.post(on.CopyTouched(path))
-        self._post_if_unchanged()
+        if intact := self._event_if_unchanged():
+            self.post(intact)
 
     def _persist(self, command: do.Persist) -> None:
         self.files.record.write(command.record)
@@ -291,11 +297,12 @@ class Agent:
     def _post_disk_failed(self) -> None:
         self.post(on.DiskFailed(_LATE_WRITE_ERROR))
 
-    def _post_if_unchanged(self) -> None:
-        """Tell the core if the last resync has not changed anything: then the copy is still consistent."""
+    def _event_if_unchanged(self) -> on.CopyIsIntact | None:
+        """The event for the core if the last resync has not changed anything: then the copy is still consistent."""
         before = self.snapshot.record_if_unchanged
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
-            self.post(on.CopyIsIntact(before, from_snapshot=False))
+            return on.CopyIsIntact(before, from_snapshot=False)
+        return None
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""
