@@ -23,7 +23,7 @@ from farmd.base.servicemanager import tell_systemd
 from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.config import excerpt, farmfile
-from farmd.config.farmconfig import FarmConfig, ServerConfig
+from farmd.config.farmconfig import FarmConfig, Member, ServerConfig
 from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.certificate import ServerCertificate
@@ -34,6 +34,7 @@ from farmd.daemon.detours import before_vips
 from farmd.daemon.errands import Errands
 from farmd.daemon.farm import LocalFarm, write_ahead
 from farmd.daemon.inforce import LocalConfigs, check_nobody_dropped, install, load_files, reloaded, with_interfaces
+from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.misfits import address_faults, lacking_flood
 from farmd.daemon.openid import OpenIdDesk
@@ -128,7 +129,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     if config.filters:
         refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
-    daemon = _daemon(arguments, config.server, nodes)
+    daemon = _daemon(arguments, config.server, nodes, config.members)
     if told:
         daemon.tell("configuration.edited", told)
     daemon.guard = Authenticator(newest.ring)
@@ -256,13 +257,21 @@ def _examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig |
     return found
 
 
-def _daemon(arguments: argparse.Namespace, server: ServerConfig, nodes: ClusterNodes | None = None) -> Daemon:
+def _daemon(
+    arguments: argparse.Namespace,
+    server: ServerConfig,
+    nodes: ClusterNodes | None = None,
+    members: tuple[Member, ...] = (),
+) -> Daemon:
     """The daemon with everything that it runs on any server."""
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
     daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.tell))
     daemon.add(SupportDesk(server.api_socket, arguments.config, server.name, nodes))
     daemon.add(ServerLoad(server.state_dir))
-    daemon.add(Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.tell))
+    mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.tell)
+    mirrors.servers = ServerNames(server.name, members)
+    mirrors.tells_found = not arguments.has_left_the_farm  # For people this is still the farmd that had them before.
+    daemon.add(mirrors)
     return daemon
 
 
@@ -311,7 +320,8 @@ async def _serve(daemon: Daemon) -> Ending:
     loop.add_signal_handler(signal.SIGHUP, lambda: reloads.append(loop.create_task(_reload(daemon))))
     ending = await daemon.run()
     loop.remove_signal_handler(signal.SIGTERM)  # From here on, SIGTERM must kill the process before it restarts.
-    log(daemon.server.name, "farmd.ended", _LAST_WORDS[ending])
+    has_no_engine = ending is Ending.STOPPED and daemon.farm is None
+    log(daemon.server.name, "farmd.ended", "stopped" if has_no_engine else _LAST_WORDS[ending])
     return ending
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -26,6 +27,7 @@ from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body
 from farmd.daemon.keptprocess import KeptProcess
+from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import disk_advice, mirror_problems
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.host import datafolders
@@ -50,6 +52,7 @@ _LOOK_S = 0.05
 _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
 _RESCAN_S = 1.0
+_NODE = re.compile(r"\bnode ([12])\b")
 _FIELDS = {
     "demote": {"force"},
     "swap": {"force"},
@@ -84,6 +87,9 @@ class Mirrors(Part):
         """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
         """For each mirror of a module, the server names of its nodes 1 and 2."""
+        self.servers = ServerNames()
+        self.tells_found = True
+        """Whether an event says that an agent ran before this farmd did."""
         self.is_explained: dict[str, Callable[[], bool]] = {}
         """For each mirror of a module: whether the module tells people now why the mirror does not start."""
 
@@ -356,12 +362,15 @@ class Mirrors(Part):
     def _hear_process(self, name: str, kind: str, text: str) -> None:
         if kind == "started" and name in self._advice:
             self._advice.pop(name)()
-        self._tell(f"mirror.process.{kind}", text, {"mirror": name, "cause": text.partition(";")[0]})
+        if kind != "found" or self.tells_found:
+            self._tell(f"mirror.process.{kind}", text, {"mirror": name, "cause": text.partition(";")[0]})
 
     def _named(self, name: str, text: str) -> str:
         """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""
-        for number, node in enumerate(self.nodes.get(name, ()), start=1):
-            text = text.replace(f"node {number}", node)
+        if _NODE.search(text):
+            with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
+                nodes = self.nodes.get(name) or self.servers.of(self._config(name))
+                text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
         for verb in ("resync", "verify", "diff"):
             text = text.replace(f"{verb} NAME", f"{verb} {name}")
         return text

@@ -143,8 +143,8 @@ def test_a_file_that_the_nodes_do_not_share_is_noticed_until_both_name_another()
         _both_say(nodes, "the same `arbiter`")
         assert "does not find generation" in one.refused("swap")
         one.ctl("demote")
-        for node in nodes.nodes:
-            node.wait("naming node 1", lambda status: "promote node 1, which was primary last" in status["why"])
+        one.wait("naming itself", lambda status: "promote server1, which was primary last" in status["why"])
+        two.wait("naming it", lambda status: "promote the peer (10.93.0.1), which was primary last" in status["why"])
 
         one.ctl("promote")
         before = one.wait_in_sync()["generation"]

@@ -76,7 +76,9 @@ def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> No
         one.ctl("demote")
         one.wait("free to choose", lambda status: "promote either node" in status["why"], 20)
         run("xfs_io", "-x", "-c", "shutdown", two.second)
-        why = one.wait("told of it", lambda status: "the copy of node 2 cannot serve" in status["why"], 20)["why"]
+        why = one.wait(
+            "told of it", lambda status: "the copy of the peer (10.93.0.2) cannot serve" in status["why"], 20
+        )["why"]
         assert "promote this node" in why
         one.ctl("promote")
 
@@ -93,7 +95,7 @@ def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) 
             run("xfs_io", "-x", "-c", "shutdown", one.second)
             assert f"cat (pid {program.pid})" in one.refused(order)
         assert "has shut down" in one.refused("resync")
-        assert "without an up-to-date node 2" in one.refused("swap")
+        assert "the peer (10.93.0.2) is not up to date" in one.refused("swap")
         one.ctl(order)
         one.wait("not primary", lambda status: status["role"] in ("waiting", "stopped"))
 
@@ -117,7 +119,7 @@ def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_nod
 
         why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
         assert "promote this node" not in why
-        assert "`farmctl mirror promote m` on node 2" in why
+        assert "`farmctl mirror promote m` on the peer (10.93.0.2)" in why
         why = two.wait("free", lambda status: status["peer"]["connected"] and status["has_snapshot"], 20)["why"]
         assert "its disk failed" not in why
         assert "--accept stale" in two.refused("promote")

@@ -95,7 +95,9 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
         one.ctl("start")
         status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"], 20)
         assert "mirror.mounted-again" in {event["type"] for event in status["events"]}
-        nodes.two.wait("asking, too", lambda status: "Promote node 1 to keep what they wrote" in status["why"], 20)
+        nodes.two.wait(
+            "asking, too", lambda status: "Promote the peer (10.93.0.1) to keep what they wrote" in status["why"], 20
+        )
 
         nodes.nodes[chosen].ctl("promote")
         equal(nodes)

@@ -313,7 +313,7 @@ def test_promote_on_a_read_only_disk_says_that_the_peer_is_primary() -> None:
         begin(nodes)
         subprocess.run(["mount", "-o", "remount,ro", nodes.two.second], check=True)
         said = " ".join(nodes.two.refused("promote").split())
-        assert "node 1 is primary" in said
+        assert "the peer (10.93.0.1) is primary" in said
         assert "promote the other node" not in said
 
 

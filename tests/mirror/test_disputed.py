@@ -40,7 +40,7 @@ def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str
         (one.places["data"] / "newer").write_text("only here")
 
         [problem] = mirror_problems(status | {"wanted": True})  # These tests run agents unsupervised.
-        for said in ("no resync to node 2 begins by itself", "`farmctl mirror resync m`", "`copy here`"):
+        for said in ("no resync to the peer (10.93.0.2) begins by itself", "`farmctl mirror resync m`", "`copy here`"):
             assert said in problem["text"]
         assert "table" in {each["path"] for each in one.ctl("diff")["findings"]}
         assert (two.data / "table").read_text() == "right"

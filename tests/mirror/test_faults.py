@@ -216,7 +216,7 @@ def test_a_one_way_cut_leaves_one_primary(deaf: int) -> None:
             writer.goes_on()
             text = two.refused("promote")
             assert "stale" in text
-            assert "node 1" in text
+            assert "the peer (10.93.0.1)" in text
             nodes.mend()
             one.wait_in_sync()
             writer.goes_on()
@@ -431,7 +431,10 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         one.wait("told of it", lambda status: any(slow in each["text"] for each in status["events"]))
         assert {event["type"] for event in one.status()["events"] if slow in event["text"]} == {"mirror.peer-slow"}
         writer.join(60)
-        one.wait("careful", lambda status: status["peer"]["connected"] and "disk of node 2 is full" in status["why"])
+        one.wait(
+            "careful",
+            lambda status: status["peer"]["connected"] and "disk of the peer (10.93.0.2) is full" in status["why"],
+        )
         assert two.status()["consistent"]
         assert "mirror.disk-full" in {event["type"] for event in two.status()["events"]}
         assert (two.data / "before").read_text() == "on both"

@@ -107,8 +107,8 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
         with hanging("hangs"):
             trouble = one.wait("told of it", lambda status: status["has_disk_trouble"])["trouble"]
             assert f"{one.wal} hangs" in trouble
-            assert "After 72 s this node hands over to node 2 by itself" in trouble
-            nodes.two.wait("told of it", lambda status: "the disk of node 1 hangs" in status["trouble"])
+            assert "After 72 s this node hands over to the peer (10.93.0.2) by itself" in trouble
+            nodes.two.wait("told of it", lambda status: "the disk of the peer (10.93.0.1) hangs" in status["trouble"])
             one.ctl("status", "--check", code=3)
             assert unhealthy(one.api().status().data) == [f"mirror m: {trouble}"]
         one.wait("well again", lambda status: not status["trouble"])
@@ -168,7 +168,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
             takes_over(nodes, waiting)
             assert is_covered(one.places["wal"])
             assert "disk hangs" in one.refused("promote", "--accept", "inconsistent")
-            two.wait("saying why it is alone", lambda status: "the disk of node 1 hangs" in status["why"])
+            two.wait("saying why it is alone", lambda status: "the disk of the peer (10.93.0.1) hangs" in status["why"])
             assert one.status()["consistent"], "a resync has begun while the old data path may still write"
         equal(nodes, two)
         assert [path.name for path in one.wal.iterdir()] == ["table"]

@@ -54,7 +54,7 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
         begin(nodes)
         for number in range(400):
             write(one.data / str(number), b"x")
-        one.wait("careful", lambda status: "disk of node 2 is full" in status["why"], 30)
+        one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"], 30)
         assert two.status()["consistent"]
 
 

@@ -132,7 +132,7 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
 
         one.ctl("start")
         text = one.refused("promote")
-        for part in ("stale", "node 2", "would be lost"):
+        for part in ("stale", "the peer (10.93.0.2)", "would be lost"):
             assert part in text
         one.ctl("promote", "--accept", "stale")
         (one.data / "only-one").write_text("forced")

@@ -226,7 +226,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
         error = one.ctl("resync", code=3)["stderr"].partition("resync of m")[2]
         assert "the first is table" in error
         assert "Do not remove them" in error
-        assert "promote node 2 with --accept" in error
+        assert "promote the peer (10.93.0.2) with --accept" in error
         two.wait("whole again", lambda status: status["consistent"], 20)
         one.ctl("stop")
         two.wait("alone", lambda status: not status["peer"]["connected"])

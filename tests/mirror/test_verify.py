@@ -187,8 +187,8 @@ def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_o
         one.ctl("demote")
         two.ctl("stop")
         two.ctl("start")
-        two.wait("naming the way out", lambda status: "Promote node 1" in status["why"])
-        one.wait("saying the same", lambda status: "Promote node 1" in status["why"])
+        two.wait("naming the way out", lambda status: "Promote the peer (10.93.0.1)" in status["why"])
+        one.wait("saying the same", lambda status: "Promote server1" in status["why"])
         assert all("cannot know which copy is right" in node.status()["why"] for node in nodes.nodes)
         refusal = two.refused("promote")
         assert "cannot know which copy is right" in refusal

@@ -248,3 +248,13 @@ def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
     path.write_text(edited)
     ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
     assert len(main._load(arguments)[0].config.members) == 3 - len(numbers), "it was reloaded, and farmd ended then"
+
+
+@pytest.mark.parametrize("farm", [None, "a farm"])
+def test_only_a_daemon_with_an_engine_says_that_it_serves_on(monkeypatch: pytest.MonkeyPatch, farm: object) -> None:
+    said: list[str] = []
+    monkeypatch.setattr(main, "log", lambda *words: said.append(words[-1]))
+    run = AsyncMock(return_value=server.Ending.STOPPED)
+    ended: Any = SimpleNamespace(run=run, stop=None, farm=farm, server=SimpleNamespace(name="node1"))
+    asyncio.run(main._serve(ended))
+    assert ["engine" in text for text in said] == [farm is not None]

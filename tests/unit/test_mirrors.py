@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+from ipaddress import ip_address
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
@@ -11,8 +12,12 @@ import pytest
 from starlette.requests import Request
 
 from farmd.base.errors import Refused
+from farmd.config.farmconfig import Member, ServerConfig
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
+from farmd.daemon import main
+from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrors import Mirrors
+from farmd.model.nodes import NodeId, Role
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
 
@@ -79,3 +84,20 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
         process._tell(kind, "")
     kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
     assert kinds == ["lost", "failed", "signalled", "started", "started"]
+
+
+@pytest.mark.parametrize(("peer", "called"), [("192.0.2.2", "node2"), ("198.51.100.2", "the peer (198.51.100.2)")])
+def test_a_mirror_without_a_module_names_servers_and_no_numbers(tmp_path: Path, peer: str, called: str) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    members = (Member(NodeId(n), f"node{n}", Role.NODE, (ip_address(f"192.0.2.{n}"),), 1) for n in (1, 2, 3))
+    mirrors.servers = ServerNames("node3", tuple(members))
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 2, (Directory("/srv"),), "192.0.2.3:7800", f"{peer}:7800"))
+    assert mirrors._named("m", "Start node 1, or node 2; inode 12") == f"Start {called}, or node3; inode 12"
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Path, has_left: bool) -> None:
+    arguments = main._parse(["--config", str(tmp_path / "farm.toml"), *[main._LEFT] * has_left])
+    daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
+    next(part for part in daemon.parts if isinstance(part, Mirrors))._process("m")._tell("found", "it runs already")
+    assert len(daemon.events.since(0, 100)) == (not has_left)

@@ -223,7 +223,7 @@ def not_in_sync(state: MirrorState, order: str) -> Refused:
     step = "Wait for the end of the resync."
     if state.peer_sync is PeerSync.NONE:
         step = "No resync runs: `farmctl mirror status` says why."
-    return wrong_role(order, f"primary without an up-to-date {state.peer_name}", step)
+    return wrong_role(order, f"primary, and {state.peer_name} is not up to date", step)
 
 
 def wrong_role(order: str, role: str, next_step: str) -> Refused:
