@@ -175,7 +175,8 @@ class LineServer:
         self._path = path
         self._answer = answer
         self._callers: dict[asyncio.StreamWriter, asyncio.Task[None] | None] = {}
-        self._missed: deque[bytes] = deque(maxlen=_KEPT_EVENTS)
+        self.missed: deque[Message] = deque(maxlen=_KEPT_EVENTS)
+        """Events that no caller has got yet."""
         self._answering: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
 
@@ -205,7 +206,7 @@ class LineServer:
         """Send an event to every caller; without any, keep it for the next one."""
         line = event_line(event)
         if not self._callers:
-            self._missed.append(line)
+            self.missed.append(event)
         for caller in self._callers:
             if caller.transport.get_write_buffer_size() < _EVENT_BACKLOG:
                 caller.write(line)
@@ -224,8 +225,8 @@ class LineServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._callers[writer] = asyncio.current_task()
-        writer.writelines(self._missed)
-        self._missed.clear()
+        writer.writelines(map(event_line, self.missed))
+        self.missed.clear()
         try:
             while line := await reader.readline():
                 await self._reply(writer, json.loads(line))

@@ -32,6 +32,8 @@ FILE = "mirror.toml"
 WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
+MODULE_KEYS = "mirror-keys"
+"""The folder with the keys of modules' mirrors, beside the folder of all mirrors."""
 IMAGE_FILE = "farmd.image"
 """Image mode: the only file in the replicated directory."""
 TRIAL_WANTED, TRIAL_RUNNING, TRIAL_RESULT = "trial-wanted", "trial-running", "trial-result"
@@ -148,6 +150,10 @@ class MirrorConfig:
         if not self.several:
             return self.directories[0].exclude
         return tuple(f"//{each.name}/{pattern}" for each in self.directories for pattern in each.exclude)
+
+    def has_module(self, folder: Path) -> bool:
+        """Whether farmd has made this mirror for a module. `folder`: the mirror's own."""
+        return Path(self.keys or "/").resolve().is_relative_to((folder.parent.parent / MODULE_KEYS).resolve())
 
     def shown_path(self, path: bytes) -> bytes:
         """Turn a path in the replicated tree into one for people: with several directories, the path on this server."""

@@ -18,7 +18,7 @@ from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.config.keyring import KeyRing
-from farmd.config.mirrorfile import MirrorConfig
+from farmd.config.mirrorfile import MODULE_KEYS, MirrorConfig
 from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.copyseen import BLANK, REPLACED, promote_order, seen_of, step_after_refusal, without_register
@@ -412,7 +412,7 @@ def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
 
     They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
     """
-    folder = config.state_dir / "mirror-keys"
+    folder = config.state_dir / MODULE_KEYS
     if any(module.pair is not None for module in config.modules):
         folder.parent.mkdir(parents=True, exist_ok=True)
         others = (key for number, key in sorted(ring.keys.items()) if number != ring.active)

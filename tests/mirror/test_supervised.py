@@ -57,7 +57,7 @@ def test_who_stops_a_mirror_past_farmd_is_told_why_it_comes_back() -> None:
         os.kill(first, signal.SIGTERM)  # as `systemctl stop` does
         two.wait("back", lambda status: status["in_sync"] and not Path(f"/proc/{first}").exists())
         told = [event["text"] for event in two.api().events().data["events"] if event["type"] == "mirror.signalled"]
-        assert ["`farmctl module stop m`" in text for text in told] == [True]
+        assert ["`farmctl mirror stop m`" in text for text in told] == [True]
         assert "`farmctl mirror stop m`" in two.log(100_000)
 
 

@@ -266,7 +266,8 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
         side = _agent(tmp_path).primary
         side._post, side._child, side._mounted = events.append, cast(ChildProcess, SimpleNamespace(do=do)), True
         side.idle_wait_s = 0.02
-        await side.stop_when_idle()
+        await side.stop_when_idle(warn := AsyncMock())
+        assert warn.await_count == 1
 
     asyncio.run(check())
     assert events == [ServingEnded()]

@@ -293,12 +293,14 @@ def _hide(folder: Path, path: Path, text: str) -> None:
 
 
 def _notice(config: MirrorConfig, folder: Path) -> str:
+    step = f"`farmctl mirror promote {config.name}` makes this server the primary."
+    if config.has_module(folder):
+        step = f"A module decides which server is primary: see `farmctl module show {config.name}`."
     return (
         f"This directory belongs to farmd's mirror {config.name}, and this server is not its primary now.\n"
         "Mount and unmount nothing here. Programs that work with it must run on the primary. This says which server "
         "that is:\n\n"
         f"    farmctl mirror status {config.name}\n\n"
         f"This server's copy can be read, not written, below {folder / COPY}.\n"
-        f"`farmctl mirror promote {config.name}` makes this server the primary. If the mirror belongs to a module, see "
-        f"`farmctl module show {config.name}` instead.\n"
+        f"{step}\n"
     )

@@ -18,6 +18,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
+from farmd.mirror.node import shutdown
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
@@ -40,6 +41,7 @@ async def _run(folder: Path) -> None:
             number, lambda: stopping.append(asyncio.create_task(_stop_by_signal(agent)))
         )
     server = LineServer(folder / SOCKET, AgentCalls(agent).answer)
+    server.missed.extend(shutdown.take_last_events(folder))
     await server.start()
     agent.on_event = server.publish
     watching = AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent), tell_if_unreachable(agent)
@@ -48,19 +50,22 @@ async def _run(folder: Path) -> None:
     for watch in watches:
         watch.cancel()
     await server.close()
+    shutdown.keep_last_events(folder, server.missed)
     await running
 
 
 async def _stop_by_signal(agent: Agent) -> None:
     """Stop the agent. If farmd will start it again, first publish an event that says how to stop it for good."""
+    has_module = agent.config.has_module(agent.folder)
     if os.path.exists(agent.folder / WANTED):  # noqa: ASYNC240 - the agent ends
-        name = agent.config.name
+        what, noun = ("the module's application", "module") if has_module else ("the mirror", "mirror")
         text = (
             "a signal stops this agent, as from `systemctl stop` or a shutdown. If farmd runs, it starts the agent "
-            f"again. To stop a module's application here, run `farmctl module stop {name}`; to stop a mirror without a "
-            f"module, `farmctl mirror stop {name}`"
+            f"again. To stop {what} here, run `farmctl {noun} stop {agent.config.name}`"
         )
         agent.publish_event(PublishEvent(MirrorEventType.SIGNALLED, text, {}))
+    if not has_module:  # A module's services are ordered before its mirror, and its failover must wait for no others.
+        await shutdown.wait_for_other_services(lambda: agent.primary.is_mounted)
     await agent.order(Stop(), ORDER_S)
 
 

@@ -40,6 +40,7 @@ from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
+from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.promotion_times import PromotionTimes
 from farmd.mirror.node.questions import ArbiterQuestions
 from farmd.mirror.node.resync import Resync, SourceUnreadable
@@ -201,7 +202,7 @@ class Agent:
             case do.StartServing():
                 await self._mount()
             case do.StopServing(when_idle=True):
-                self._tasks.start(self.primary.stop_when_idle())
+                self._tasks.start(self.primary.stop_when_idle(self._warn_of_cut_off))
             case do.StopServing():
                 await self.primary.unmount()
             case do.StartReceiving():
@@ -268,6 +269,12 @@ class Agent:
         self.journal.forget_bypass()
         if self.journal.has_unsynced_data:
             self._tasks.start(self._sync_received())
+
+    async def _warn_of_cut_off(self) -> None:
+        with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
+            if cause := await asyncio.to_thread(who_uses, self.config, self.folder.resolve(), self.files.image):
+                text = f"{cause}. They get errors from now on, and lose what they have not written yet"
+                self.publish_event(do.PublishEvent(do.MirrorEventType.CUT_OFF, text, {}))
 
     async def _watch_directories(self) -> None:
         while True:
@@ -384,7 +391,8 @@ class Agent:
             self.stepped_down = command.text
         elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
             self.trouble = self.stepped_down = ""
-        (disk.log_in_a_thread if self.hanging_disk else _log.info)("%s: %s", command.kind.value, command.text)
+        log = _log.warning if command.kind is do.MirrorEventType.CUT_OFF else _log.info
+        (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:
         _log.error("a task failed", exc_info=error)

@@ -13,13 +13,11 @@ from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.inuse import users_of_device
-from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
+from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -231,18 +229,9 @@ class AgentCalls:
 
     def _refuse_if_in_use(self, verb: str) -> None:
         """Raise Refused if programs or loop devices use the directory, which is about to be unmounted."""
-        config, folder = self._agent.config, self._agent.folder.resolve()
-        if not self._agent.primary.is_mounted:
-            return
-        step = "Stop or detach them first; with --force they get errors on their open files"
-        for path in config.paths:
-            if found := users_of_device(top(path).device, folder, below=path):
-                raise Refused(verb, f"{path} is in use by {', '.join(found)}", step)
-        # After `umount -l` the files of a program have no path here any more.
-        image = self._agent.files.image
-        for device in filter(None, (top(folder / POINT).device, image.device() if image else "")):
-            if found := users_of_device(device, folder):
-                raise Refused(verb, f"the mirror's files are in use by {', '.join(found)}", step)
+        agent = self._agent
+        if agent.primary.is_mounted and (cause := who_uses(agent.config, agent.folder.resolve(), agent.files.image)):
+            raise Refused(verb, cause, "Stop or detach them first; with --force they get errors on their open files")
 
 
 _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}

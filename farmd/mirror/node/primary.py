@@ -170,12 +170,13 @@ class PrimarySide:
                     await self._child.do("unmount", force=True)
             await self._end()
 
-    async def stop_when_idle(self) -> None:
-        """Unmount when no program has files open, or after `idle_wait_s` seconds anyway. Posts ServingEnded."""
+    async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
+        """Unmount when no program has files open, or after `idle_wait_s` and `warn` anyway. Posts ServingEnded."""
         self._unmounting = True
         end = time.monotonic() + self.idle_wait_s
         while (child := self._child) is not None and self._mounted:
-            late = time.monotonic() > end
+            if late := time.monotonic() > end:
+                await warn()
             try:
                 if self._image is not None:
                     await asyncio.to_thread(self._image.close if late else self._image.unmount)

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an agent does when its server shuts down: it waits for other services, and keeps its last events for farmd.
+
+No order between units can say "after all other services, but before the network": a network manager is an ordinary
+service itself. So the agent watches systemd's jobs. What its unit needs (network, disks) waits for it meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import subprocess
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.lineformat import Message
+from farmd.base.servicemanager import tell_systemd
+from farmd.mirror.protocol.commands import MirrorEventType
+
+_LOOK_S = 0.2
+_ANSWER_S = 20.0
+_STOP_S = 60
+"""As `TimeoutStopSec` of the agent's unit. The agent has this long for its own end, however long it has waited."""
+_LAST_EVENTS = "last-events"
+_KEPT = (MirrorEventType.CUT_OFF, MirrorEventType.RESIGNED)
+"""Other events would mislead after a boot: farmd takes them for news of the present agent."""
+_log = logging.getLogger(__name__)
+
+
+async def wait_for_other_services(serves: Callable[[], bool]) -> None:
+    """Return when systemd has stopped all that it can stop before the mirrors; at once if this is no shutdown.
+
+    Each service's own time limit bounds the wait. It also ends when this node no longer `serves`.
+    """
+    before: dict[str, bool] = {}
+    told: set[str] = set()
+    # Without systemd there is nothing to wait for. If it does not answer, resigning now is better than being killed.
+    with suppress(OSError, subprocess.SubprocessError):
+        while serves() and "shutdown.target" in (jobs := await asyncio.to_thread(_jobs)):
+            tell_systemd(f"EXTEND_TIMEOUT_USEC={_STOP_S * 1_000_000}")
+            running = {unit for unit, runs in jobs.items() if runs and not unit.startswith("farm-mirror@")}
+            if not running and jobs == before:  # One look may fall between the end of a job and the start of the next.
+                return
+            if running - told:
+                _log.info("the server shuts down: this mirror serves until %s ended", ", ".join(sorted(running - told)))
+            before, told = jobs, told | running
+            await asyncio.sleep(_LOOK_S)
+
+
+def _jobs() -> dict[str, bool]:
+    """The units that systemd has a job for, and whether that job runs; else it waits for another."""
+    command = ["systemctl", "list-jobs", "--full", "--no-legend"]
+    listed = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True, timeout=_ANSWER_S)
+    return {row[1]: row[-1] == "running" for row in map(str.split, listed.splitlines()) if row[1:]}
+
+
+def keep_last_events(folder: Path, unheard: Iterable[Message]) -> None:
+    """Save how this primary ended, if no farmd has heard it. At a shutdown farmd ends before the agent does."""
+    if kept := [event for event in unheard if event["type"] in _KEPT]:
+        with suppress(OSError):  # They are in the log, too.
+            (folder / _LAST_EVENTS).write_text(json.dumps(kept))
+
+
+def take_last_events(folder: Path) -> list[Message]:
+    """What the last agent has saved, once. Each text says when it happened."""
+    with suppress(OSError, ValueError):
+        text = (folder / _LAST_EVENTS).read_text()
+        (folder / _LAST_EVENTS).unlink()
+        return [event | {"text": f"earlier, at {event['at']}: {event['text']}"} for event in json.loads(text)]
+    return []
