@@ -91,3 +91,23 @@ def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_pr
         file.write_text(text)
         two.wait_in_sync()
         equal(nodes, one)
+
+
+def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None:
+    with TwoNodes("msn") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("swap")
+        one.wait_in_sync()
+        two.ctl("demote")
+        one.wait("waiting", lambda status: status["role"] == "waiting")
+        one.ctl("promote")
+        two.wait_in_sync()
+        one.kill()
+        two.wait("told of it", lambda status: status["events"][-1]["type"] == "mirror.no-primary")
+        for node, news in (
+            (one, "(10.93.0.2) has stopped being primary"),
+            (two, "(10.93.0.1) was primary, and is lost"),
+        ):
+            events = node.api().events().data["events"]
+            assert [news in event["text"] for event in events if event["type"] == "mirror.no-primary"] == [True]

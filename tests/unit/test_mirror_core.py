@@ -994,14 +994,3 @@ def test_a_primary_with_a_failed_disk_names_the_way_without_loss_first(is_consis
     why, steps = node.status().why, ("replace it with that of node 2", "mirror resync", "`swap`", "--accept stale")
     assert sorted(steps, key=why.index) == list(steps)
     assert ("half-synced" in why, "left as it is" in why) == (not is_consistent, False)
-
-
-@pytest.mark.parametrize("resigns", [None, False, True], ids=["lost", "resigned", "handed over"])
-def test_a_secondary_tells_once_that_it_has_no_primary_unless_it_takes_over(resigns: bool | None) -> None:
-    node = _node()
-    node.handle(0, PeerConnected(1))
-    node._state.phase = MirrorPhase.SECONDARY
-    commands = [] if resigns is None else node.handle(0, PeerSaid(1, Resigned(G1, handover=resigns)))
-    commands += node.handle(0, PeerLost(1))
-    told = [str(command.kind) for command in commands if isinstance(command, PublishEvent)]
-    assert told == ["mirror.no-primary"] * (not resigns)

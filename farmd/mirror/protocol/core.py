@@ -241,11 +241,8 @@ class MirrorCore:
         state.session = state.peer_hello = state.sent_hello = state.tally_goal = None
         state.handed_over = state.was_in_sync = False
         state.peer_due_ns = FAR_NS
-        if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
-            target.on_lost(state)
-            text = f"{state.peer_name} was primary, and is lost: if it is down, nobody serves until a node is promoted"
-            state.publish(MirrorEventType.NO_PRIMARY, text)
-        elif state.phase is MirrorPhase.PRIMARY:
+        target.on_lost(state)
+        if state.phase is MirrorPhase.PRIMARY:
             source.on_lost(state, now_ns)
         elif state.phase is MirrorPhase.RESIGNING:
             resigning.on_lost(state)

@@ -87,9 +87,6 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
     if message.handover:
         state.phase, state.promotion = MirrorPhase.CLAIMING, Promote()
         claims.claim_register(state, now_ns, ClaimReason.START)
-    else:
-        text = f"{state.peer_name} has stopped being primary: nobody serves until a node is promoted"
-        state.publish(MirrorEventType.NO_PRIMARY, text)
 
 
 def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
