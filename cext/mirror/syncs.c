@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// What the secondary's disk must do: the queue of fsyncs that came in the stream, and two files for the agent.
+// Queues and carries out the fsyncs that come in the stream. Also sets the flag file `untrusted`, and empties the file
+// `before`; the agent reads both.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

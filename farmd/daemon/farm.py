@@ -174,7 +174,7 @@ class LocalFarm:
             report, me = await self._engine.report(), self._config.me
             there = {peer.id: peer.connections or 0 for peer in report.peers if peer.state not in SILENT}
             if me.id in there and me.role is Role.NODE and self._engine.goes_by_our_config(report):
-                with suppress(FarmError, OSError, RuntimeError):  # The engine's number may be seconds old.
+                with suppress(FarmError, OSError, RuntimeError):  # The engine's count may be seconds old.
                     there[me.id] = (await self._census.take(report)).established
             return there
         return {member.id: 0 for member in self._config.members}

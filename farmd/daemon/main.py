@@ -270,7 +270,7 @@ def _daemon(
     daemon.add(ServerLoad(server.state_dir))
     mirrors = Mirrors(server.state_dir / "mirrors", daemon.launcher, daemon.tell)
     mirrors.servers = ServerNames(server.name, members)
-    mirrors.tells_found = not arguments.has_left_the_farm  # For people this is still the farmd that had them before.
+    mirrors.tells_found = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
     daemon.add(mirrors)
     return daemon
 

@@ -164,7 +164,7 @@ class MirrorModule:
     def doubts(self, state: ModuleState) -> bool:
         """Whether `state` says PRIM only because the application runs.
 
-        A farmd that starts adopts a running application before it has asked the mirror. And an application that has
+        A starting farmd adopts a running application before it has asked the mirror. And an application that has
         lost its files needs some time to end. The other node may be primary during both.
         """
         return state is ModuleState.PRIM and self._machine.state in (PairState.WAIT, PairState.SECOND)
@@ -230,9 +230,8 @@ class MirrorModule:
             await self._order_promote(accept)
         except DaemonUnreachable as error:
             step = "If it was added just now, run this again in a moment. Else see `farmctl mirror status`"
-            raise Refused(
-                f"module {self._keeper.config.name}", f"its mirror cannot be asked: {error.cause}", step
-            ) from error
+            cause = f"its mirror cannot be asked: {error.cause}"
+            raise Refused(f"module {self._keeper.config.name}", cause, step) from error
         self.wake()
 
     async def _order_promote(self, accept: str) -> None:
@@ -261,7 +260,7 @@ class MirrorModule:
         return any(isinstance(command, DirectMirror) for command in commands)
 
     def _gap(self) -> dict[str, int]:
-        """For the story of a takeover: a primary whose farmd is stopped leaves no event of its end."""
+        """Time since a primary was seen, for the takeover's story. Without farmd, no event tells of a primary's end."""
         return {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
@@ -367,7 +366,8 @@ class MirrorModule:
                 await self._starter.start()
             return CopySeen(CopyRole.AWAY, obstacle=self._starter.obstacle)
         seen, is_barred = self._copy_of(status), bool(status.get("barred"))
-        with suppress(FarmError):  # Barred: somebody may have unmounted the covers, and started the application below.
+        # Barred: the agent takes no connection, as after somebody has unmounted a cover.
+        with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.look(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._keeper.machine.runs:
                 await self._mirrors.order(self._mirror.name, "application-ended", {})

@@ -82,14 +82,15 @@ class Mirrors(Part):
         self._tell = tell
         self._processes: dict[str, KeptProcess] = {}
         self._advice: dict[str, Callable[[], None]] = {}
-        """Tells of the signal that has stopped an agent. That waits until the agent is back: a shutdown needs none."""
+        """For each mirror, a function that publishes its event `mirror.signalled`. It is called only when farmd has
+        started the agent again: at a shutdown the event's advice is useless."""
         self.on_news: dict[str, Callable[[], None]] = {}
         """For each mirror's name, a function to call at each event of that mirror."""
         self.nodes: dict[str, tuple[str, ...]] = {}
         """For each mirror of a module, the server names of its nodes 1 and 2."""
         self.servers = ServerNames()
         self.tells_found = True
-        """Whether an event says that an agent ran before this farmd did."""
+        """Whether to publish `mirror.process.found` for an agent that ran already when this farmd started."""
         self.is_explained: dict[str, Callable[[], bool]] = {}
         """For each mirror of a module: whether the module tells people now why the mirror does not start."""
 
@@ -207,7 +208,8 @@ class Mirrors(Part):
             if name not in self.nodes:
                 return answer
             again = f"The module {name} needs it, so farmd starts it again. To keep it stopped, run"
-            steps = f"`farmctl module stop {name}`, `systemctl stop farmd`, `systemctl stop farm-mirror@{name}`"
+            steps = f"`farmctl drain {self.servers.own}`, `farmctl module stop {name}`, `systemctl stop farmd`, "
+            steps += f"`systemctl stop farm-mirror@{name}`"
             return {**answer, "text": f"mirror {name} has stopped. {again} {steps}"}
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
@@ -268,10 +270,8 @@ class Mirrors(Part):
             await asyncio.sleep(_LOOK_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
-            for each in config.directories:
-                refuse_if_cover_moved(
-                    folder, each
-                )  # If that was the reason, name it here and not only in systemd's log.
+            for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
+                refuse_if_cover_moved(folder, each)
             raise FarmError(f"mirror {name}", f"it was not removed: {unit} {said}", f"See `journalctl -u {unit}`")
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
         if keeps_image := KEEPS_IMAGE in (said or ""):

@@ -360,7 +360,7 @@ class ModuleHost(Part):
         if (trial := self._trials.get(keeper.config.name)) is not None:
             data["trial"] = trial.last
         pair, name = self._pairs.get(keeper.config.name), keeper.config.name
-        if pair is not None and pair.doubts(keeper.standing[0]):  # Not in `standing`: other modules would stop.
+        if pair is not None and pair.doubts(keeper.standing[0]):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
             where = f"on this server. If it is in a replicated file, mend it on {pair.peer}"

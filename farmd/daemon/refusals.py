@@ -126,7 +126,7 @@ def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -
 def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeId, int], view: View | None) -> None:
     """Refuse to make another node a witness while it has connections, or takes new clients.
 
-    `after` would come into force without that node's consent. Its number in `there` may be seconds old.
+    `after` would come into force without that node's consent. Its count of connections in `there` may be seconds old.
     """
     witnesses = {member.id for member in after.members} - {member.id for member in after.nodes}
     for node in (node for node in now.nodes if node != now.me and node.id in witnesses and node.id in there):

@@ -63,7 +63,7 @@ def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
     """A warning if members that were never heard vote, and so the farm cannot lose another server.
 
-    Among up to three voters, everybody expects that of one absent server.
+    With up to three voters there is no warning: everybody knows that one absent voter leaves no vote to spare.
     """
     roll, states = roll_in_force(config, report), {peer.id: peer.state for peer in report.peers}
     heard = {node for node, state in states.items() if state not in SILENT}
@@ -73,5 +73,5 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Probl
         yield ProblemData(
             severity="warning",
             text=f"the farm lacks the vote of {listed(unseen)}: if one more voter fails, all servers stop serving",
-            next_step="Start what is missing. `farmctl remove NODE` takes out a member that does not exist",
+            next_step="Start the missing servers. `farmctl remove NODE` takes out a member that does not exist",
         )

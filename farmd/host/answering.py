@@ -153,7 +153,7 @@ class AnswerWatch:
 
 
 def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
-    """To answer from a VIP, the kernel asks for the neighbour's MAC address from a link-local address, or not at all.
+    """To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address.
 
     An interface without any IPv6 address may be meant for IPv4 only. A tunnel has no neighbours to ask.
     """

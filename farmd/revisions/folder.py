@@ -177,7 +177,7 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
 
 
 def edits_aside(farm_toml: Path) -> list[Path]:
-    """The edits that farmd has put aside, if nobody has written the files since that took their place."""
+    """The edits that farmd has put aside. An edit counts until somebody writes the file that has replaced it."""
     found = []
     for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY)):
         with suppress(OSError):

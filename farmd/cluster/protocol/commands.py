@@ -116,8 +116,9 @@ class EventType(StrEnum):
     ALONE_ENDED = "alone.ended"
     ENGINE_STALLED = "engine.stalled"
     ENGINE_ORPHANED = "engine.orphaned"
-    UNDO_LATE = "undo.late"
     """No daemon came back: this node gives its clients away, and leaves the farm a while later."""
+    UNDO_LATE = "undo.late"
+    """This node has not undone an unconfirmed change in time: it gives its clients away, so that the others can."""
     REQUEST_DONE = "request.done"
     REQUEST_EXPIRED = "request.expired"
 

@@ -64,7 +64,8 @@ async def _stop_by_signal(agent: Agent) -> None:
             f"again. To stop {what} here, run `farmctl {noun} stop {agent.config.name}`"
         )
         agent.publish_event(PublishEvent(MirrorEventType.SIGNALLED, text, {}))
-    if not has_module:  # A module's services are ordered before its mirror, and its failover must wait for no others.
+    # systemd stops a module's services before its mirror (`After=`). Waiting for others would delay the failover.
+    if not has_module:
         await shutdown.wait_for_other_services(lambda: agent.primary.is_mounted)
     await agent.order(Stop(), ORDER_S)
 

@@ -82,9 +82,10 @@ class Agent:
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.Event | None = None
-        """An event that the core gets before those in the queue.
+        """An event that the core gets before those in the queue: CopyIsIntact, after StopReceiving.
 
-        The receiver may take seconds to end. An order from that time must not find an unchanged copy half-synced.
+        Otherwise: 1. an order to promote is queued while the receiver ends, which may take seconds; 2. the core refuses
+        the copy as half-synced, although the resync has changed nothing.
         """
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
@@ -158,7 +159,8 @@ class Agent:
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.tell()
-            if self.core.phase is MirrorPhase.PRIMARY:  # The finding may hold back the resync, which also tells it.
+            # A resync tells the peer what the last verify found. But that finding may prevent the resync.
+            if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
         followed = self.core.phase in (MirrorPhase.TARGET, MirrorPhase.SECONDARY)
         if isinstance(event, on.PeerLost):

@@ -28,7 +28,7 @@ class LastVerify:
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / FILE)
         self.on_dispute: Callable[[bool], None] = lambda _: None
-        """Is told with each finding whether it has differences."""
+        """Called whenever a finding is saved: with True if the copies differ, else with False."""
         self.differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""

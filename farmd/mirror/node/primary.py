@@ -171,7 +171,7 @@ class PrimarySide:
             await self._end()
 
     async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
-        """Unmount when no program has files open, or after `idle_wait_s` and `warn` anyway. Posts ServingEnded."""
+        """Unmount when no file is open. After `idle_wait_s`, call `warn` and unmount anyway. Posts ServingEnded."""
         self._unmounting = True
         end = time.monotonic() + self.idle_wait_s
         while (child := self._child) is not None and self._mounted:

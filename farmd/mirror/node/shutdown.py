@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an agent does when its server shuts down: it waits for other services, and keeps its last events for farmd.
 
-No order between units can say "after all other services, but before the network": a network manager is an ordinary
-service itself. So the agent watches systemd's jobs. What its unit needs (network, disks) waits for it meanwhile.
+systemd's `After=` cannot say "stop after all other services, but before the network": a network manager is an ordinary
+service itself. So the agent watches systemd's jobs. systemd stops network and disks only when the agent has ended.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
             if not running and jobs == before:  # One look may fall between the end of a job and the start of the next.
                 return
             if running - told:
-                _log.info("the server shuts down: this mirror serves until %s ended", ", ".join(sorted(running - told)))
+                _log.info("the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - told)))
             before, told = jobs, told | running
             await asyncio.sleep(_LOOK_S)
 

@@ -68,7 +68,7 @@ def _is_given_up(theirs: Hello) -> bool:
 
 
 def on_disputed(state: MirrorState, *, is_so: bool) -> None:
-    """An order to resync that is older than the finding does not count."""
+    """Note whether a verify has found differences. If so, cancel an earlier order to resync: nobody knew them then."""
     state.is_disputed = is_so
     state.is_resync_forced &= not is_so
 
