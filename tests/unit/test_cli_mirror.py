@@ -236,7 +236,7 @@ def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, caps
     assert (code, f"{path}:" in error) == (9, True), error
 
 
-@pytest.mark.parametrize(("errors", "advice"), [(0, "look at both. To overwrite"), (1, "shorten paths")])
+@pytest.mark.parametrize(("errors", "advice"), [(0, "save both versions outside the mirror"), (1, "shorten paths")])
 def test_verify_advises_a_repair_only_where_it_helps(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], errors: int, advice: str
 ) -> None:

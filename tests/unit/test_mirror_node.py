@@ -606,7 +606,7 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
         (memo := tmp_path / RECEIVER_FOLDER / "checksum").touch()
         await verify(_DIFFERS)
         assert not memo.exists()
-        assert "cannot know which copy is right: --repair and resync overwrite the secondary's" in shown()
+        assert "cannot know which copy is right: save both versions of these files outside" in shown()
         primary.trouble = secondary.trouble = "it failed"
         assert shown(in_sync=False) == "it failed. Also, the last verify found 1 differences"
         primary.trouble = secondary.trouble = ""

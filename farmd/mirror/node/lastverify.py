@@ -106,7 +106,8 @@ class LastVerify:
             found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
-            "farmd cannot know which copy is right: --repair and resync overwrite the secondary's"
+            "farmd cannot know which copy is right: save both versions of these files outside the mirror. "
+            "--repair and resync overwrite the secondary's"
         )
         if self.differences:
             step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; a handover does not"

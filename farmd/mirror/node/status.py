@@ -144,9 +144,10 @@ def _how_to_choose(agent: Agent) -> str:
     """The way out if nobody is primary, and a verify has found differences. It loses no write, whichever is right."""
     last = agent.core.record.history[-1].node
     return (
-        "farmd cannot know which copy is right: look at both. `status` shows each in the line `copy here`. "
-        f"Promote node {last}, which was primary last: that overwrites nothing that differs. "
-        f"If a file of the other node is right, copy it over that of node {last}. "
+        "farmd cannot know which copy is right. First save both versions of each file that differs outside the mirror: "
+        "`status` shows each copy in the line `copy here`. "
+        f"Promote node {last}, which was primary last. "
+        f"If the other node's version is right, copy the saved file over that of node {last}. "
         f"Then run `farmctl mirror resync {agent.config.name}` on node {last}: it overwrites the other copy"
     )
 

@@ -37,7 +37,8 @@ def why_no_resync(state: MirrorState) -> str:
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
             "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
             "If the files here are right, run `farmctl mirror resync NAME` here. "
-            f"If a file of {peer} is right, first copy it over the one here: `status` there shows where that copy is, "
+            f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
+            "here: `status` there shows where that copy is, "
             "in the line `copy here`. It lacks what programs have written since the copies were in sync"
         )
     if theirs is not None and theirs.hangs:
@@ -53,7 +54,7 @@ def why_no_resync(state: MirrorState) -> str:
 def _may_destroy_good_copy(state: MirrorState) -> bool:
     """Whether a resync may overwrite what a verify has found different, before a person has chosen the right copy.
 
-    After a planned change of roles it does not: the activity logs then name only what programs have written since.
+    The resync after a planned change of roles is allowed: the activity logs name only what programs change meanwhile.
     """
     theirs = state.peer_hello
     if not state.is_disputed or theirs is None:
