@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -285,3 +287,24 @@ def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) ->
     node.status.return_value.planes = [Mock()]
     unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, hinder, Mock(), Mock())._say(True)
     hinder.assert_called_once_with(0, Hindrance.UNATTENDED, True, is_ordered=not hangs)
+
+
+def test_a_signal_makes_the_deputy_write_nothing() -> None:
+    """At a shutdown systemd sends SIGTERM to the engine and to its deputy, which has closed the loop's descriptors."""
+    code = """
+import asyncio, os, signal
+from farmd.cluster.engine.deputy import Deputy
+
+def work():
+    signal.raise_signal(signal.SIGTERM)
+    print("it goes on", flush=True)
+
+async def engine():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
+    Deputy(work).begin()
+    os.wait()
+
+asyncio.run(engine())
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
+    assert (done.stdout, done.stderr) == ("it goes on\n", "")

@@ -46,6 +46,7 @@ class Deputy:
 def _be_child(work: Callable[[], None]) -> None:
     try:
         libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        signal.set_wakeup_fd(-1)  # Else each signal would write to the descriptor of the engine's loop.
         os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # The next engine needs the port.
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
         work()
