@@ -17,7 +17,7 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
-from farmd.host.processes import state_of
+from farmd.host.processes import state_of, up_since_ms
 
 NOT_STARTED = "it did not start: "
 """How the cause of a failed start begins."""
@@ -76,6 +76,8 @@ class KeptProcess:
         """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
+            if is_wanted() and self._has_run_since_boot() and await self._look() is None:
+                self._tell("lost", f"the process of {self._name} ended while no farmd watched it; starting another")
             while True:
                 began_s = now_s()
                 line = await self._look()
@@ -95,6 +97,12 @@ class KeptProcess:
                 pause_s = min(2 * pause_s, _LONGEST_PAUSE_S) if is_wanted() else _PAUSE_S
         finally:
             self.hang_up()
+
+    def _has_run_since_boot(self) -> bool:
+        """Whether a process has made the socket since the boot. One that ends in order removes its socket."""
+        with suppress(OSError):
+            return self._socket.stat().st_mtime * 1000 > up_since_ms()
+        return False
 
     def hang_up(self) -> None:
         """Close the line; the process goes on."""

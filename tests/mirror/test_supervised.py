@@ -44,6 +44,7 @@ def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:
         two.start_farmd()  # as after a reboot: nobody orders anything
         two.wait_for_farmd()
         two.wait_in_sync()
+        assert any("while no farmd watched it" in event["text"] for event in two.api().events().data["events"])
         equal(nodes)
 
 

@@ -4,11 +4,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from farmd.base.errors import KernelError
 from farmd.base.line import LineServer
 from farmd.daemon import keptprocess
 from farmd.daemon.keptprocess import KeptProcess
@@ -71,3 +74,24 @@ def test_a_process_whose_answers_all_come_late_does_not_hang(tmp_path: Path, mon
 
     asyncio.run(watch())
     assert not any(hangs)
+
+
+@pytest.mark.parametrize("end", ["killed", "stopped", "power cut"])
+def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: Path, end: str) -> None:
+    path = tmp_path / "socket"
+    if end != "stopped":
+        path.touch()
+    if end == "power cut":
+        os.utime(path, (0, 0))
+
+    async def first_word() -> str:
+        told = asyncio.Queue[str]()
+        launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "it cannot be started", "")))
+        program = LastingProcess("", "", ())
+        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.put_nowait(kind), "")
+        running = asyncio.create_task(process.run(lambda: True))
+        kind = await asyncio.wait_for(told.get(), 30)
+        running.cancel()
+        return kind
+
+    assert asyncio.run(first_word()) == ("lost" if end == "killed" else "failed")
