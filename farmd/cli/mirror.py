@@ -390,9 +390,7 @@ def _order(session: Session, name: str, what: str, body: dict[str, Any]) -> None
 
 def _client(session: Session) -> Client:
     """Return a client for farmd's API. Its timeout is long enough for an order."""
-    from farmd.client import Client
-
-    return Client(session.socket, max(session.timeout_s, _ORDER_S), session.node)
+    return session.override(timeout=max(session.timeout_s, _ORDER_S)).client()
 
 
 def _progress(session: Session, data: dict[str, Any]) -> None:

@@ -6,7 +6,9 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -21,6 +23,7 @@ V = TypeVar("V", bound=Callable[..., None])
 
 DEFAULT_TIMEOUT_S = 5.0
 _POLL_S = 0.1
+_START_S = 10.0
 
 ALL = "all"
 """`--node all`: every member."""
@@ -72,6 +75,7 @@ class Session:
         """farmd behind our socket."""
         from farmd.client import Client
 
+        wait_for_start(self.socket)
         return Client(self.socket, self.timeout_s, self.node)
 
     def show(self, answer: Answer[Any], text: str, *, stream: bool = False) -> None:
@@ -92,6 +96,25 @@ class Session:
     def done(self, text: str, node: str = "") -> None:
         """Say what was done."""
         self.tell("Operation", {"accepted": True, "text": text}, text, node)
+
+
+@cache
+def wait_for_start(socket: Path) -> None:
+    """Wait for the socket of a farmd that systemd has just started: `systemctl start` returns seconds earlier.
+
+    Only an order's first call waits. Later, the order must notice that farmd has ended.
+    """
+    if socket == DEFAULT_SOCKET:
+        wait_until(lambda: os.path.exists(socket) or not _is_unit_active(), _START_S)
+
+
+def _is_unit_active() -> bool:
+    import subprocess
+
+    with suppress(OSError, subprocess.SubprocessError):
+        command = ["systemctl", "is-active", "farmd.service"]
+        return subprocess.run(command, capture_output=True, check=False, timeout=_START_S).returncode == 0
+    return False
 
 
 def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
