@@ -9,3 +9,5 @@ DEFAULT_SOCKET = Path("/run/farmd/api.sock")
 DEFAULT_CONFIG = Path("/etc/farmd/farm.toml")
 DEFAULT_STATE_DIR = Path("/var/lib/farmd")
 LABS_DIR = Path("/run/farmd-lab")
+EVENTS_FILE = "events.jsonl"
+"""In the state folder."""

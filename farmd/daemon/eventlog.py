@@ -23,15 +23,25 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import reason
 from farmd.base.log import log
 from farmd.base.patience import PatientWriter
+from farmd.base.places import EVENTS_FILE
 from farmd.daemon.order import told_by
 from farmd.model.answers import EventData
 
 KEEP = 4096
 """Events in memory, and lines in one file."""
-_CURRENT = "events.jsonl"
 _PREVIOUS = "events.1.jsonl"
 _LAST_S = 5.0
 """How long farmd waits for a slow disk when it ends."""
+_LATE_S = 2.0
+
+
+def dated(text: str, at: str) -> str:
+    """The text of an event that happened `at`; it names that time if farmd hears of the event late.
+
+    The event's own time stays the one at which farmd logs it: readers of the log rely on the order of these times.
+    """
+    late_s = (datetime.now(UTC) - datetime.fromisoformat(at)).total_seconds()
+    return f"earlier, at {at}: {text}" if abs(late_s) > _LATE_S else text  # After a boot the clock may be behind.
 
 
 class EventLog:
@@ -42,7 +52,7 @@ class EventLog:
 
     def __init__(self, folder: Path, *, keep: int = KEEP, now: Callable[[], datetime] | None = None) -> None:
         """Read back what `folder` holds and go on from there; the folder is made if it is missing."""
-        self._path = folder / _CURRENT
+        self._path = folder / EVENTS_FILE
         self._previous = folder / _PREVIOUS
         self._keep = keep
         self._now = now or (lambda: datetime.now(UTC))

@@ -26,6 +26,7 @@ from farmd.base.lineformat import Message
 from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body
+from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import KeptProcess
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import disk_advice, mirror_problems
@@ -351,7 +352,8 @@ class Mirrors(Part):
         data = {"mirror": name} | event["data"] | {"at": event["at"]}
         if "cause" in data:
             data["cause"] = self._named(name, str(data["cause"]))
-        tell = partial(self._tell, event["type"], f"{name}: {self._named(name, event['text'])}", data)
+        text = dated(self._named(name, event["text"]), event["at"])
+        tell = partial(self._tell, event["type"], f"{name}: {text}", data)
         if event["type"] == "mirror.signalled":
             self._advice[name] = tell
         else:
@@ -371,9 +373,7 @@ class Mirrors(Part):
             with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
                 nodes = self.nodes.get(name) or self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
-        for verb in ("resync", "verify", "diff"):
-            text = text.replace(f"{verb} NAME", f"{verb} {name}")
-        return text
+        return re.sub("(resync|verify|diff) NAME", rf"\1 {name}", text)
 
     def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
         """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""

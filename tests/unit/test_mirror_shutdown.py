@@ -70,6 +70,5 @@ def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Path, has
 def test_the_next_agent_tells_once_how_the_last_one_resigned(tmp_path: Path) -> None:
     unheard = [{"type": f"mirror.{kind}", "text": kind, "at": "noon"} for kind in ("signalled", "cut-off", "resigned")]
     shutdown.keep_last_events(tmp_path, unheard)
-    texts = [event["text"] for event in shutdown.take_last_events(tmp_path)]
-    assert texts == ["earlier, at noon: cut-off", "earlier, at noon: resigned"]
+    assert shutdown.take_last_events(tmp_path) == unheard[1:]
     assert shutdown.take_last_events(tmp_path) == []

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from ipaddress import ip_address
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
@@ -11,6 +12,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 from starlette.requests import Request
 
+from farmd.base.clock import utc_of_s, utc_text
 from farmd.base.errors import Refused
 from farmd.config.farmconfig import Member, ServerConfig
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
@@ -47,9 +49,8 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
         (problem,) = (await mirrors.show()).problems
         assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
 
-        mirrors._hear(
-            "m", {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}, "at": ""}
-        )
+        done = {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}}
+        mirrors._hear("m", done | {"at": utc_text()})
         assert told.call_args.args[1] == "m: node3 is up to date"
         assert told.call_args.args[2]["cause"] == "node3"
 
@@ -79,11 +80,17 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
     """At a shutdown the agent gets the same signal, and nobody needs advice."""
     told = MagicMock()
     process = Mirrors(tmp_path, MagicMock(), told)._process("m")
-    process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": ""})
+    process._on_event({"type": "mirror.signalled", "text": "a signal", "data": {}, "at": utc_text()})
     for kind in ("lost", "failed", "started", "started"):
         process._tell(kind, "")
     kinds = [call.args[0].rpartition(".")[2] for call in told.call_args_list]
     assert kinds == ["lost", "failed", "signalled", "started", "started"]
+
+
+def test_an_event_that_farmd_hears_late_says_when_it_happened(tmp_path: Path) -> None:
+    told, at = MagicMock(), utc_of_s(time.time() - 35)
+    Mirrors(tmp_path, MagicMock(), told)._hear("m", {"type": "mirror.secondary", "text": "done", "data": {}, "at": at})
+    assert told.call_args.args[1] == f"m: earlier, at {at}: done"
 
 
 @pytest.mark.parametrize(("peer", "called"), [("192.0.2.2", "node2"), ("198.51.100.2", "the peer (198.51.100.2)")])

@@ -64,9 +64,9 @@ def keep_last_events(folder: Path, unheard: Iterable[Message]) -> None:
 
 
 def take_last_events(folder: Path) -> list[Message]:
-    """What the last agent has saved, once. Each text says when it happened."""
+    """What the last agent has saved, once."""
     with suppress(OSError, ValueError):
         text = (folder / _LAST_EVENTS).read_text()
         (folder / _LAST_EVENTS).unlink()
-        return [event | {"text": f"earlier, at {event['at']}: {event['text']}"} for event in json.loads(text)]
+        return list(json.loads(text))
     return []
