@@ -13,7 +13,7 @@ import typer
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.errors import Unhealthy
 from farmd.cli.output import Style, note
-from farmd.cli.session import Session, verb
+from farmd.cli.session import Session, verb, wait_for_start
 
 if TYPE_CHECKING:
     from farmd.doctor.finding import Finding
@@ -36,8 +36,8 @@ def doctor(
 ) -> None:
     """Check whether this server is fit for the farm.
 
-    It looks at the kernel, the network, the other nodes and the mirrors. Each finding is ok, warn or fail, and says
-    what to do. Needs root, works without farmd, and changes nothing. Exit 3 if a finding is fail.
+    It looks at the kernel, the network, the other nodes, farmd and the mirrors. Each finding is ok, warn or fail, and
+    says what to do. Needs root and changes nothing. Only the mirrors' check needs farmd. Exit 3 if a finding is fail.
     """
     from farmd.config import farmfile
     from farmd.doctor import examine
@@ -49,8 +49,9 @@ def doctor(
         note(f"testing for {seconds:g} s; run the same on another node now")
         findings = list(examine.flooding(farmfile.load(config), seconds))
     else:
+        wait_for_start(server.api_socket)
         findings = list(examine.bare() if alone else examine.examine(farmfile.load(config)))
-        findings += examine.mirrors(server.api_socket)
+        findings += examine.daemon_and_mirrors(server, is_in_farm=not alone)
     level = worst(findings)
     report = {"level": level, "findings": [asdict(finding) for finding in findings]}
     session.tell("DoctorReport", report, render(findings, session.style), node=server.name)

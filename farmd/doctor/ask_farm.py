@@ -8,12 +8,15 @@ import os
 import socket
 import stat
 from collections.abc import Sequence
+from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, KernelError, reason
+from farmd.base.places import EVENTS_FILE
 from farmd.client import Client
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
 from farmd.config.keyring import KeyRing
+from farmd.config.mirrorfile import FILE
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
@@ -87,16 +90,23 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """The mirrors that should run on this server; none if farmd does not answer.
+    """The mirrors that should run on this server. Raises FarmError if farmd does not answer.
 
     A mirror is `wanted` only once it has started. So the mirror of a module that should run counts, too.
     """
-    try:
-        status = Client(socket, _API_TIMEOUT_S).status().data
-    except FarmError:
-        return []
+    status = Client(socket).status().data
     modules = {module["name"] for module in status.get("modules", []) if module["wanted"]}
     return [mirror for mirror in status.get("mirrors", []) if mirror["wanted"] or mirror["name"] in modules]
+
+
+def mirror_names(state_dir: Path) -> list[str]:
+    """The mirrors that this server has, by their folders."""
+    return sorted(Path(file).parent.name for file in glob(f"mirrors/*/{FILE}", root_dir=state_dir))
+
+
+def has_run(state_dir: Path) -> bool:
+    """Whether farmd has ever run here: it makes its event log when it starts."""
+    return os.path.exists(state_dir / EVENTS_FILE)
 
 
 def running(config: FarmConfig) -> bool:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base.errors import FarmError, Refused
-from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig, Profile
+from farmd.config.farmconfig import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
 from farmd.doctor import ask_farm, ask_health, ask_host, ask_link, behind_balancer, farm, flood, flood_wire, host, link
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Finding, of_error, ok
@@ -48,9 +48,15 @@ def bare() -> Iterator[Finding]:
     yield from _guarded("host", lambda: host.judge(ask_host.ask(PINS), PINS))
 
 
-def mirrors(socket: Path) -> Iterator[Finding]:
-    """One finding for each mirror that should run on this server."""
-    yield from map(farm.mirror, ask_farm.mirrors(socket))
+def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Finding]:
+    """One finding for each mirror that should run on this server, or that farmd is needed and does not answer."""
+    try:
+        yield from map(farm.mirror, ask_farm.mirrors(server.api_socket))
+    except FarmError as error:
+        names = ask_farm.mirror_names(server.state_dir)
+        if is_in_farm or names:
+            yield farm.silent_daemon(error, has_run=ask_farm.has_run(server.state_dir))
+            yield from map(farm.unasked_mirror, names)
 
 
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Finding]:

@@ -6,8 +6,9 @@ from __future__ import annotations
 import errno
 import os
 
+from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
-from farmd.doctor.finding import Finding, fail, ok, warn
+from farmd.doctor.finding import Finding, fail, of_error, ok, warn
 from farmd.model.answers import MirrorData
 from farmd.model.rules import Address
 
@@ -139,6 +140,21 @@ def peer(facts: PeerFacts) -> Finding:
             "peer", f"{facts.name} was not checked: {where} is behind a router, and farmd does not run here", step
         )
     return ok("peer", f"{facts.name} answers at all its addresses (farmd does not run here)")
+
+
+def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
+    """farmd is needed here, and asking it ended with `error`. Before its first start that is no failure."""
+    if not isinstance(error, DaemonUnreachable):
+        return of_error("farmd", error)
+    if not has_run:
+        return warn("farmd", "farmd has not been started here yet", "Run `systemctl start farmd`")
+    step = "Run `systemctl start farmd`. If that does not help, see `journalctl -u farmd`"
+    return fail("farmd", f"farmd does not answer on {error.subject}", step)
+
+
+def unasked_mirror(name: str) -> Finding:
+    """Doctor asks mirrors through farmd."""
+    return warn("mirror", f"mirror {name} was not checked: farmd does not answer", "Run the doctor again when it does")
 
 
 def mirror(status: MirrorData) -> Finding:

@@ -224,6 +224,7 @@ def test_peers_that_fail_are_told_apart(make_farm: MakeFarm) -> None:
     ]
     code, findings = doctor(farm.lab, "node2")
     assert code == 3, "the daemon here is down, and the doctor works all the same"
+    assert "farmd" in failed(findings)
     assert [each["level"] for each in findings["peer"]] == ["ok", "fail"]
     assert findings["port"][0]["text"].endswith("is free")
 
@@ -250,6 +251,7 @@ def test_before_the_first_start_nothing_is_wrong_that_farmd_would_set(fresh_node
     assert findings["arp-ignore"][0]["text"].endswith("farmd sets 1 when it starts")
     assert findings["port"][0]["text"].endswith("is free")
     assert findings["peer"][0]["text"].startswith("node2 answers")
+    assert findings["farmd"][0]["level"] == "warn"
 
 
 def test_a_foreign_program_a_taken_port_and_an_open_key_are_found(fresh_node: Lab, tmp_path: Path) -> None:
