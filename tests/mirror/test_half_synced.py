@@ -116,6 +116,7 @@ def test_an_interrupted_resync_leaves_a_copy_half_synced_only_if_it_has_changed(
         begin(nodes)
         for number in range(20):
             write(one.data / f"file{number}", b"old")
+        two.wait("equal", lambda _: not nodes.differences())  # Modification times follow within a second.
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         if written == "before the resync":

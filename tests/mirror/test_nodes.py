@@ -160,10 +160,10 @@ RESYNC_WAITS = """
 import asyncio, os
 from farmd.mirror.node.resync import Resync
 run = Resync.run
-async def later(*arguments):
+async def later(*arguments, **named):
     while os.path.exists("{}"):
         await asyncio.sleep(0.05)
-    await run(*arguments)
+    await run(*arguments, **named)
 Resync.run = later
 """
 

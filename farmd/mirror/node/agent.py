@@ -82,11 +82,8 @@ class Agent:
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.Event | None = None
-        """An event that the core gets before those in the queue: CopyIsIntact, after StopReceiving.
-
-        Otherwise: 1. an order to promote is queued while the receiver ends, which may take seconds; 2. the core refuses
-        the copy as half-synced, although the resync has changed nothing.
-        """
+        """An event that the core gets before those in the queue: CopyIsIntact, after StopReceiving. Otherwise: 1. an
+        order to promote is queued while the receiver ends; 2. the core refuses an unchanged copy as half-synced."""
         self._orders: dict[int, asyncio.Future[None]] = {}
         """By `id(order)`: the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
