@@ -20,7 +20,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from farmd.base.durable import replace_file
-from farmd.base.errors import BadRequest, FarmError, NotFound, Refused
+from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, Refused
 from farmd.config import exclusions
 from farmd.config.module import host_port
 from farmd.config.positions import Mistake
@@ -29,6 +29,8 @@ from farmd.config.tomltext import config_error, read_text
 from farmd.model.nodes import NodeId
 
 FILE = "mirror.toml"
+STARTED_WITH = "started-with"
+"""The settings of the agent's last start. They name the directories while FILE has a mistake."""
 WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
@@ -298,6 +300,24 @@ def load(folder: Path) -> MirrorConfig:
         step = "See `farmctl mirror status` and `farmctl mirror create`"
         raise NotFound(f"mirror {folder.name}", f"{path} does not exist", step)
     return parse(read_text(path), path)
+
+
+def load_or_recall(folder: Path) -> MirrorConfig:
+    """As `load`. But if the file has a mistake, return the settings of the agent's last start, if there are any."""
+    try:
+        return load(folder)
+    except ConfigError:
+        with contextlib.suppress(ConfigError):
+            return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
+        raise
+
+
+def remember(folder: Path, config: MirrorConfig) -> None:
+    """Keep the settings that the agent has started with, for `load_or_recall`."""
+    path, text = folder / STARTED_WITH, as_text(config).encode()
+    with contextlib.suppress(OSError):  # A full disk must not keep the mirror from starting.
+        if not path.exists() or path.read_bytes() != text:
+            replace_file(path, text)
 
 
 def parse(text: str, path: Path) -> MirrorConfig:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, as_text, save
+from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
@@ -106,6 +106,51 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
         nodes.nodes[chosen].ctl("demote")
         for node in nodes.nodes:
             node.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+
+
+def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> None:
+    with TwoNodes("mct", second="tmpfs") as nodes:
+        one = nodes.one
+        begin(nodes)
+        one.ctl("stop")
+        one.uncover()
+        settings = one.state / "m" / FILE
+        right = settings.read_text()
+        settings.write_text(f"slowdwn = 3\n{right}")
+        try:
+            assert all(str(place) in one.status()["cover_trouble"] for place in one.places.values())
+            _cover(one)
+            assert all(map(is_covered, one.places.values()))
+            assert "cover_trouble" not in one.status()
+        finally:
+            settings.write_text(right)
+        one.ctl("start")
+        one.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+
+
+@pytest.mark.parametrize("fault", ["no settings", "no directory"])
+def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) -> None:
+    with TwoNodes("mcf") as nodes:
+        one = nodes.one
+        begin(nodes)
+        one.ctl("stop")
+        one.uncover()
+        place, settings = one.places["data"], one.state / "m" / FILE
+        missing = settings if fault == "no settings" else place
+        aside = missing.rename(missing.with_name("aside"))
+        if fault == "no settings":
+            settings.write_text("no = [")
+            (one.state / "m" / STARTED_WITH).unlink()
+        _cover(one, 8)
+        aside.rename(missing)
+        (place / "table").write_text("by a program that ends before the mirror starts")
+        _cover(one)  # as its error advises; now the start finds the directory covered
+        one.ctl("start")
+        for node in nodes.nodes:
+            node.wait("asking", lambda status: "to keep what they wrote" in status["why"], 20)
+        one.ctl("promote")
+        equal(nodes)
+        assert (nodes.two.data / "table").exists()
 
 
 def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path) -> None:

@@ -54,6 +54,7 @@ NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 BYPASSED = "bypassed"
 """This flag file in the mirror's folder names a directory that something has used without the mirror.
 
+It is also set if the cover has failed at boot: nothing then watches which programs use the directory.
 It stays set until this copy is promoted, or a resync has overwritten it.
 """
 
@@ -113,11 +114,16 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
             raise _note_use(folder, Path(each.path), found)
 
 
-def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
-    """Set the flag BYPASSED, and return the refusal. The programs may have ended when the agent starts next."""
-    with suppress(OSError):  # The disk of `folder` has failed. The refusal matters more.
+def note_bypass(folder: Path, path: Path | str = "") -> None:
+    """Set the flag BYPASSED: the programs may have ended when the agent starts next. `path` is "" if it is unknown."""
+    with suppress(OSError):  # The disk of `folder` has failed. The caller's own error matters more.
         if not (flag := FlagFile(folder / BYPASSED)).is_set:
             flag.set(os.fsencode(path))
+
+
+def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:
+    """Set the flag BYPASSED, and return the refusal."""
+    note_bypass(folder, path)
     cause = f"these use the backing directory without the mirror, and might write there: {some_of(programs)}"
     return Refused(str(path), cause, "Stop, unmount or detach them. Use the directory again when this node is primary")
 

@@ -16,7 +16,7 @@ from farmd.base import btrfs
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.handles import scoped
 from farmd.config import mirrorfile
-from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernelmounts import abort, layers, remove_dead, top
@@ -59,20 +59,27 @@ def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
     """
     for folder in sorted(path.parent for path in state.glob("*/record")):
         try:
-            config = mirrorfile.load(folder)
             with scoped(lock(folder / "lock")):
-                for each in config.directories:
-                    yield each.path, _cover_one(config, each, folder)
+                yield from _cover_mirror(folder)
         except (FarmError, OSError) as error:
             yield str(folder), error
 
 
-def _cover_one(config: MirrorConfig, directory: Directory, folder: Path) -> FarmError | None:
+def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
+    """After a failure programs can write to the copy unseen. So the flag BYPASSED makes the next start warn of that."""
     try:
-        covers.cover(replace(config, directories=(directory,)), folder)
-    except FarmError as error:
-        return error
-    return None
+        config = mirrorfile.load_or_recall(folder)
+    except FarmError:
+        covers.note_bypass(folder)
+        raise
+    for each in config.directories:
+        try:
+            covers.cover(replace(config, directories=(each,)), folder)
+        except FarmError as error:
+            covers.note_bypass(folder, each.path)
+            yield each.path, error
+        else:
+            yield each.path, None
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:

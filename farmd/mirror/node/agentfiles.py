@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from farmd.base.clock import boot_ns
-from farmd.config.mirrorfile import MirrorConfig
+from farmd.config.mirrorfile import MirrorConfig, remember
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
 from farmd.mirror.datapath.copystate import UNTRUSTED
@@ -57,6 +57,7 @@ class AgentFiles:
             """The backing directory, or one root over several of them."""
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
+        remember(folder, config)
 
 
 def core_settings(config: MirrorConfig) -> MirrorSettings:
