@@ -15,6 +15,13 @@ def disk_advice(why: str) -> str:
     return "See `dmesg` and mend that disk. Until then only the other server can be primary" if is_disk else ""
 
 
+def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
+    """A directory without its cover is a problem even if the mirror is not meant to run."""
+    if trouble := status.get("cover_trouble"):
+        step = "Stop the programs that use it, then run `farmctl mirror cover`"
+        yield ProblemData(severity="error", text=f"mirror {status['name']}: {trouble}", next_step=step)
+
+
 def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
     """What a person should look at. A mirror that is not meant to run has no problems."""
     if not status["wanted"]:

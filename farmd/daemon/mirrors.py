@@ -29,8 +29,9 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import KeptProcess
 from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrorproblems import disk_advice, mirror_problems
+from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
+from farmd.daemon.stoppedmirror import stopped_status
 from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
@@ -122,7 +123,8 @@ class Mirrors(Part):
         """Every mirror of this server, and what is wrong with those that should run."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         explained = {name for name, is_so in self.is_explained.items() if is_so()}
-        problems = ((each, one) for each in found if each["name"] not in explained for one in mirror_problems(each))
+        problems = [(each, one) for each in found for one in cover_problems(each)]
+        problems += ((each, one) for each in found if each["name"] not in explained for one in mirror_problems(each))
         told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
         brief = [{**each, "why": "it does not start"} if each["name"] in explained else each for each in found]
         return PartStatus(brief, cast(list[ProblemData], told))
@@ -305,13 +307,13 @@ class Mirrors(Part):
         try:
             told = (await process.ask("status", within_s=within_s))["data"]
         except DaemonUnreachable:
-            told = self._stopped(name)
+            told = stopped_status(self.folder(name))
             if wanted:
                 told["why"] = process.trouble or "farmd is starting it. If that lasts, see `farmctl events`"
             if advice := disk_advice(told["why"]):
                 told["why"] += f". {advice}"
         except FarmError as error:
-            told = self._stopped(name) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
+            told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
         return {**told, **said, "wanted": wanted, "serving": _is_serving(told)}
 
@@ -327,15 +329,6 @@ class Mirrors(Part):
 
     def _config(self, name: str) -> MirrorConfig:
         return load(self._folder / name)
-
-    def _stopped(self, name: str) -> dict[str, Any]:
-        """The status of a mirror without an agent. A mistake in its file does not raise: other mirrors must show."""
-        try:
-            return self._config(name).stopped
-        except FarmError as error:
-            nothing = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclude": [], "image_bytes": 0}
-            why = f"{error.subject}: {error.cause}"
-            return nothing | {"name": name, "role": "stopped", "in_sync": False, "why": why}
 
     def _is_wanted(self, name: str) -> bool:
         return (self._folder / name / WANTED).exists()

@@ -90,13 +90,14 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """The mirrors that should run on this server. Raises FarmError if farmd does not answer.
+    """The mirrors that should run on this server, or lack a cover. Raises FarmError if farmd does not answer.
 
     A mirror is `wanted` only once it has started. So the mirror of a module that should run counts, too.
     """
     status = Client(socket).status().data
     modules = {module["name"] for module in status.get("modules", []) if module["wanted"]}
-    return [mirror for mirror in status.get("mirrors", []) if mirror["wanted"] or mirror["name"] in modules]
+    found = status.get("mirrors", [])
+    return [mirror for mirror in found if mirror["wanted"] or mirror["name"] in modules or "cover_trouble" in mirror]
 
 
 def mirror_names(state_dir: Path) -> list[str]:

@@ -160,6 +160,9 @@ def unasked_mirror(name: str) -> Finding:
 def mirror(status: MirrorData) -> Finding:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
     name, look = f"mirror {status['name']}", f"See `farmctl mirror status {status['name']}` on both nodes"
+    if trouble := status.get("cover_trouble"):
+        step = "Stop the programs that use it, then run `farmctl mirror cover`"
+        return fail("mirror", f"{name}: {trouble}; {status['why']}", step)
     if not status["serving"]:
         return fail("mirror", f"{name}: {status['why']}", look)
     if not status["in_sync"]:

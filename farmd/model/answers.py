@@ -210,6 +210,8 @@ class MirrorData(TypedDict):
     """Whether farmd keeps it running."""
     serving: bool
     """Whether applications can use it, here or on the other node, as far as this one knows."""
+    cover_trouble: NotRequired[str]
+    """Only if it does not run, and a directory has no cover: a sentence that names the directory."""
 
 
 class ServiceData(TypedDict):

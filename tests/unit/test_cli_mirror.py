@@ -15,7 +15,9 @@ import pytest
 from farmd.base.errors import BadRequest
 from farmd.cli.main import run
 from farmd.cli.mirrorshow import next_steps, summary
-from farmd.config.mirrorfile import load, size
+from farmd.client import Client
+from farmd.config.mirrorfile import FILE, load, remember, size
+from farmd.doctor import examine
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flagfile import FlagFile
@@ -232,8 +234,28 @@ def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, caps
     path.write_text('name = "broken"\nnode = 3\n')
     code, out, _ = _farmctl(capsys, "mirror", "status")
     assert (code, str(tmp_path / "data") in out, f"{path}" in out) == (0, True, True), out
+    assert ("node 0" in out, out.count("  directory ")) == (False, 1), out
     code, _, error = _farmctl(capsys, "mirror", "start", "broken")
     assert (code, f"{path}:" in error) == (9, True), error
+
+
+def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], farmd: Served
+) -> None:
+    def said() -> list[str]:
+        problems = Client(farmd.path, 10).status().data["problems"]
+        return [_farmctl(capsys, "mirror", "status")[1], str(problems), str(list(examine.mirrors(farmd.path)))]
+
+    _farmctl(capsys, *_create(tmp_path))
+    assert not any("not covered" in text for text in said()), "it was never started"
+    folder = tmp_path / "mirrors/db"
+    (folder / "record").touch()
+    remember(folder, load(folder))
+    (folder / FILE).write_text("no = [")
+
+    for text in said():
+        assert f"{tmp_path}/data is not covered" in text
+    assert f"db  node 1  STOPPED  {folder / FILE}" in said()[0]
 
 
 @pytest.mark.parametrize(("errors", "advice"), [(0, "save both versions outside the mirror"), (1, "shorten paths")])

@@ -75,15 +75,15 @@ def cover(config: MirrorConfig, folder: Path) -> None:
     Raises Refused if something uses a backing directory (see `inuse.users`): what it writes there would be lost.
     """
     text = _notice(config, folder)
-    uncovered = []
+    bare = []
     for path in config.paths:
         with _explained(path):
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
             if found := users(path, BACKING):
                 raise _note_use(folder, path, found)
-        uncovered.append(path)
-    for path in uncovered:
+        bare.append(path)
+    for path in bare:
         unmount_all(path, _is_cover)
         with _explained(path):
             _hide(folder, path, text)
@@ -224,6 +224,24 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
         with _explained(path):
             _hide(folder, path, _notice(config, folder))
     return found
+
+
+def uncovered(config: MirrorConfig) -> list[Path]:
+    """The directories that neither a cover nor the mirror's own mount hides from programs.
+
+    systemd hides folders such as /home from farmd, with the covers in them. So a cover that init sees counts, too.
+    """
+    tables = [MountTable()]
+    with suppress(OSError):
+        tables.append(MountTable(Path("/proc/1")))
+    return [
+        Path(each.path)
+        for each in config.directories
+        if not any(
+            _hides([layer.mount for layer in table.layers(Path(each.path))], is_image=each.image_bytes > 0)
+            for table in tables
+        )
+    ]
 
 
 def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
