@@ -11,9 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.datapath.copystate import UNTRUSTED
+from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFIED
 from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.node import lastverify
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk
 from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write
@@ -82,7 +81,7 @@ def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
                 one.ctl("stop")
             two.ctl("stop")
         if how == "by the primary":
-            FlagFile(two.state / "m" / lastverify.FILE).clear()
+            FlagFile(two.state / "m" / VERIFIED).clear()
         two.start()
         two.wait("knowing it again", lambda status: "found 1 differences" in status["trouble"])
 

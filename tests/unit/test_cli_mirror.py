@@ -18,7 +18,7 @@ from farmd.cli.mirrorshow import next_steps, summary
 from farmd.client import Client
 from farmd.config.mirrorfile import FILE, load, remember, size
 from farmd.doctor import examine
-from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, check_removal
+from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFIED, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
@@ -225,6 +225,9 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
     assert warnings(replace(whole, consistent=False)) == warnings(whole)
     FlagFile(folder / UNTRUSTED).set()
     assert "files may be damaged" in warnings(whole)
+    assert "verify" not in warnings(whole)
+    FlagFile(folder / VERIFIED).set()
+    assert "the last verify found differences" in warnings(whole)
 
 
 def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,9 +7,10 @@ import errno
 from pathlib import Path
 from unittest.mock import MagicMock, patch
 
+from farmd.mirror.datapath.copystate import VERIFIED
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.node.lastverify import FILE, LastVerify
+from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.nodejournal import NodeJournal
 from farmd.mirror.protocol.generation import Cause, Generation, HistoryEntry
 from farmd.model.nodes import NodeId
@@ -56,7 +57,7 @@ def test_a_damaged_flag_still_says_that_the_mirror_was_bypassed(tmp_path: Path) 
 
 def test_a_damaged_finding_still_doubts_the_copy(tmp_path: Path) -> None:
     _on_node_two(tmp_path)[1].handlers["verified"](FINDING)
-    _flip(tmp_path / FILE, (tmp_path / FILE).read_bytes().index(b"1, "))  # "0 differences"
+    _flip(tmp_path / VERIFIED, (tmp_path / VERIFIED).read_bytes().index(b"1, "))  # "0 differences"
 
     restarted, _ = _on_node_two(tmp_path)
 

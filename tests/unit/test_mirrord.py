@@ -135,7 +135,7 @@ def test_the_lock_is_held_as_long_as_any_process_has_it(tmp_path: Path) -> None:
     fd = directories.lock(tmp_path / "lock")
     inherited = os.dup(fd)
     os.close(fd)
-    with pytest.raises(Refused, match=r"runs already.*farmctl mirror stop"):
+    with pytest.raises(Refused, match=r"still runs.*Stop it first: `farmctl mirror stop"):
         directories.lock(tmp_path / "lock", wait_s=0.1)
     os.close(inherited)
 

@@ -25,6 +25,8 @@ UNTRUSTED = "receiver/untrusted"
 The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
 from the disk and made it equal.
 """
+VERIFIED = "verified"
+"""This flag is set while the last verify has a finding. Its detail is the finding (`farmd.mirror.node.lastverify`)."""
 _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
 
 
@@ -70,6 +72,8 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         said.append("If the other node has been primary without this one, this copy lacks what was written there")
     if FlagFile(folder / UNTRUSTED).is_set:
         said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
+    if FlagFile(folder / VERIFIED).is_set:
+        said.append("Warning: the last verify found differences between the copies, or could not compare all files")
     if has_snapshot:
         places = ", ".join(str(beside(each, SNAPSHOT)) for each in config.directories)
         said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")

@@ -41,10 +41,9 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
             if error.errno != errno.EWOULDBLOCK or time.monotonic() > end:
                 os.close(fd)
                 name = path.parent.name
-                step = (
-                    f"Run `farmctl mirror stop {name}` first. If that does not help, end what `fuser -v {path}` lists"
-                )
-                raise Refused(f"mirror {name}", "it runs already, or a process of its last run hangs", step) from error
+                step = f"Stop it first: `farmctl mirror stop {name}`. "
+                step += f"If that does not help, end what `fuser -v {path}` lists"
+                raise Refused(f"mirror {name}", "it still runs, or a process of its last run hangs", step) from error
         time.sleep(0.05)
     if not (path.parent / mirrorfile.FILE).exists():
         os.close(fd)

@@ -10,11 +10,11 @@ from farmd.base.clock import boot_ns
 from farmd.config.mirrorfile import MirrorConfig, remember
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
-from farmd.mirror.datapath.copystate import UNTRUSTED
+from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFIED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
-from farmd.mirror.node import disk, lastverify
+from farmd.mirror.node import disk
 from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorSettings
@@ -43,7 +43,7 @@ class AgentFiles:
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         self.receiver_folder = disk.open_receiver_folder(folder)
         """What the receiving process may write besides the copy."""
-        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, lastverify.FILE):
+        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFIED):
             FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
         if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
