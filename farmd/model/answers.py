@@ -206,12 +206,10 @@ class MirrorData(TypedDict):
     in_sync: bool
     directory: str
     why: str
-    wanted: bool
-    """Whether farmd keeps it running."""
+    wanted: bool  # Whether farmd keeps it running.
     serving: bool
     """Whether applications can use it, here or on the other node, as far as this one knows."""
-    cover_trouble: NotRequired[str]
-    """Only if it does not run, and a directory has no cover: a sentence that names the directory."""
+    cover_trouble: NotRequired[str]  # Only if it does not run: a sentence that names directories without a cover.
 
 
 class ServiceData(TypedDict):

@@ -3,27 +3,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
 from farmd.base.errors import BadRequest
 from farmd.cli.main import run
 from farmd.cli.mirrorshow import next_steps, summary
-from farmd.client import Client
 from farmd.config.mirrorfile import FILE, load, remember, size
+from farmd.daemon.mirrors import Mirrors
 from farmd.doctor import examine
+from farmd.host.launch import PlainProcesses
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFIED, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.answers import MirrorData
 from farmd.model.nodes import NodeId
 from tests.unit.fakefarmd import Served, serving
 
@@ -246,8 +250,9 @@ def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], farmd: Served
 ) -> None:
     def said() -> list[str]:
-        problems = Client(farmd.path, 10).status().data["problems"]
-        return [_farmctl(capsys, "mirror", "status")[1], str(problems), str(list(examine.mirrors(farmd.path)))]
+        shown = asyncio.run(Mirrors(farmd.mirrors, PlainProcesses(), Mock()).show())
+        farmd.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
+        return [_farmctl(capsys, "mirror", "status")[1], str(shown.problems), str(list(examine.mirrors(farmd.path)))]
 
     _farmctl(capsys, *_create(tmp_path))
     assert not any("not covered" in text for text in said()), "it was never started"
