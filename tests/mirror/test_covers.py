@@ -513,7 +513,7 @@ def test_a_mirror_that_is_removed_leaves_an_ordinary_directory() -> None:
         one, two = nodes.nodes
         (one.data / "table").write_text("rows")
         begin(nodes)
-        assert "it runs" in two.refused("remove")
+        assert "Stop it first" in two.refused("remove")
         two.ctl("stop")
         two.ctl("remove")
         assert (two.places["data"] / "table").read_text() == "rows"
