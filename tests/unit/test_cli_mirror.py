@@ -19,7 +19,7 @@ from farmd.cli.main import run
 from farmd.cli.mirrorshow import next_steps, summary
 from farmd.config.mirrorfile import FILE, load, remember, size
 from farmd.daemon.mirrors import Mirrors
-from farmd.doctor import examine
+from farmd.doctor import ask_farm, farm
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFIED, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
@@ -252,7 +252,8 @@ def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
     def said() -> list[str]:
         shown = asyncio.run(Mirrors(farmd.mirrors, PlainProcesses(), Mock()).show())
         farmd.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
-        return [_farmctl(capsys, "mirror", "status")[1], str(shown.problems), str(list(examine.mirrors(farmd.path)))]
+        findings = [farm.mirror(each) for each in ask_farm.mirrors(farmd.path)]
+        return [_farmctl(capsys, "mirror", "status")[1], str(shown.problems), str(findings)]
 
     _farmctl(capsys, *_create(tmp_path))
     assert not any("not covered" in text for text in said()), "it was never started"
