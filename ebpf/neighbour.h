@@ -148,7 +148,8 @@ __noinline int farm_judge_arp(struct xdp_md *ctx, __u32 offset)
 		return FARM_NOT_VIP;
 	if (lease_over() && !t->directed)
 		return FARM_DROP_LEASE_OVER;
-	if (sender == target) {
+	// Neighbours learn where the sender is, whichever VIP it asks for.
+	if (find_ipv4_vip(t, sender)) {
 		ours = t->directed ? is_node_mac(t, ctx, arp->sender_mac) : !differs(t, ctx, arp->sender_mac);
 		return ours ? FARM_ARP_ANNOUNCED : FARM_ACCEPT_CLAIM;
 	}

@@ -224,7 +224,7 @@ class Oracle:
         if target not in self.vips or (not directed and arrival.ifindex == IFINDEX and frame[6:12] == VIRTUAL_MAC):
             raise Settled(None)
         self._check_lease()
-        if sender == target:
+        if sender in self.vips:
             places = NODES.values() if directed else [VIRTUAL_MAC]
             ours = arrival.ifindex == IFINDEX and frame[at + 8 : at + 14] in places
             drop(Reason.ARP_ANNOUNCED if ours else Reason.ACCEPT_CLAIM)

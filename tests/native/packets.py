@@ -264,7 +264,7 @@ class Generator:
         rng = self.rng
         head = b"\0\1\x08\0\6\4" if rng.random() < 0.95 else rng.randbytes(6)
         operation = rng.choice((b"\0\1", b"\0\1", b"\0\1", b"\0\2", rng.randbytes(2)))
-        sender = rng.choice((self._client(vip), bytes(4), vip))
+        sender = rng.choice((self._client(vip), bytes(4), vip, rng.choice(self.vips)[:4]))
         target = vip if rng.random() < 0.9 else rng.randbytes(4)
         asker = rng.choice((rng.randbytes(6), rng.choice(tuple(NODES.values()))))
         payload = head + operation + asker + sender + bytes(6) + target

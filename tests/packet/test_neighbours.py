@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
 import pytest
@@ -23,6 +24,7 @@ from tests.packet.rig import (
     CLIENT4,
     CLIENT6,
     CLIENT_MAC,
+    KEY,
     NODE4,
     NODE6,
     NODE_MAC,
@@ -129,6 +131,13 @@ def test_somebody_else_has_our_address(rig: Rig) -> None:
     for op in (1, 2):
         claim = arp(sender=VIP4, op=op)
         expect(rig.judge(claim), claim, "accept-claim")
+
+
+def test_somebody_asks_from_one_of_our_addresses_for_another(rig: Rig) -> None:
+    second = IPv4Address("10.77.0.101")
+    rig.run(rig.filter.configure, replace(rig.config, vips=(*rig.config.vips, second)), KEY, [rig.facts])
+    claim = arp(sender=VIP4, target=str(second))
+    expect(rig.judge(claim), claim, "accept-claim")
 
 
 def test_somebody_says_that_our_address_is_at_the_spare_one_of_the_farm(rig: Rig) -> None:
