@@ -101,8 +101,12 @@ class Rivals:
                     await readable(self._claims)
             await asyncio.sleep(_HEAR_S)  # A flood is read in pieces.
             config = self.config
-            found, stolen = claims.heard(self._claim_ears, config, [link.mac for link in self._links])
+            own = {link.mac for link in self._links}
+            found, stolen = claims.heard(self._claim_ears, config, own)
             self._defend(stolen)
+            if found and config.delivery is Delivery.DIRECTED:  # Every node rightly has the VIPs at its own MAC.
+                nodes = own | peer_macs(config)
+                found = {(vip, mac) for vip, mac in found if mac not in nodes}
             if found:
                 # A claim for the spare MAC may be a peer's that has moved there. If every node that has not moved
                 # contradicted it, neighbours would be sent back to an address that does not reach that peer.

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address
 from farmd.base.errors import KernelError, reason
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.host import neighbour
-from farmd.host.packetfilter import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_WORD, RETURN, Instruction, accept_if, hear
+from farmd.host.packetfilter import JUMP, JUMP_IF_EQUAL, LOAD_BYTE, LOAD_WORD, RETURN, Instruction, accept_if, hear
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -22,6 +22,8 @@ _PATIENCE_S = 0.3
 """After each attempt: a host that defends its address answers within milliseconds."""
 _FRAME_BYTES = 2048
 _ICMPV6, _ADVERTISEMENT = 58, 136
+_ARP_SENDER_AT, _SOURCE_END_AT, _TARGET_END_AT = 28, 34, 74
+"""Offsets in a frame. Of an IPv6 address only the last four bytes are compared."""
 _AT_ONCE = 64
 """At most this many frames are read from a socket in one turn, in case of a flood."""
 
@@ -31,16 +33,27 @@ Claim = tuple[Address, bytes]
 
 def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
     """Sockets that receive the frames on `interface` that may claim one of `vips`. Raises KernelError."""
-    arp = _from_one_of(28, [vip for vip in vips if vip.version == 4])
-    discovery = [*accept_if([(LOAD_BYTE, 20, _ICMPV6), (LOAD_BYTE, 54, _ADVERTISEMENT)])]
+    arp = [(LOAD_WORD, 0, 0, _ARP_SENDER_AT), *_accept_one_of([vip for vip in vips if vip.version == 4])]
+    discovery = [
+        (LOAD_BYTE, 0, 0, 20),
+        (JUMP_IF_EQUAL, 1, 0, _ICMPV6),
+        (RETURN, 0, 0, 0),
+        (LOAD_BYTE, 0, 0, 54),
+        (JUMP_IF_EQUAL, 0, 2, _ADVERTISEMENT),
+        (LOAD_WORD, 0, 0, _TARGET_END_AT),  # An advertisement claims its target, a solicitation its source.
+        (JUMP, 0, 0, 1),
+        (LOAD_WORD, 0, 0, _SOURCE_END_AT),
+        *_accept_one_of([vip for vip in vips if vip.version == 6]),
+    ]
+    # Behind extension headers the target has no fixed place. With their own socket such frames crowd out no others.
+    extended: list[Instruction] = []
     for header in neighbour.EXTENSIONS:
-        discovery += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
-    discovery += [(LOAD_BYTE, 0, 0, 20), (JUMP_IF_EQUAL, 1, 0, _ICMPV6), (RETURN, 0, 0, 0)]
-    discovery += _from_one_of(34, [vip for vip in vips if vip.version == 6])
+        extended += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
     ears: list[socket.socket] = []
     try:
-        for protocol, program in ((neighbour.ETH_P_ARP, arp), (neighbour.ETH_P_IPV6, discovery)):
-            ears.append(hear(interface, protocol, program))
+        ears.append(hear(interface, neighbour.ETH_P_ARP, arp))
+        for program in (discovery, extended):
+            ears.append(hear(interface, neighbour.ETH_P_IPV6, program))
     except KernelError:
         for ear in ears:
             ear.close()
@@ -48,18 +61,19 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
     return ears
 
 
-def _from_one_of(at: int, addresses: Sequence[Address]) -> list[Instruction]:
-    """Instructions that accept a frame with the last four bytes of one of `addresses` at the offset `at`."""
-    program: list[Instruction] = [(LOAD_WORD, 0, 0, at)]
+def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
+    """Instructions that accept a frame if the word just loaded is the last four bytes of one of `addresses`."""
+    program: list[Instruction] = []
     for address in addresses:
         program += [(JUMP_IF_EQUAL, 0, 1, int.from_bytes(address.packed[-4:])), (RETURN, 0, 0, _FRAME_BYTES)]
     return program
 
 
 def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]) -> tuple[set[Claim], set[Claim]]:
-    """The foreign claims heard since the last call: first those for VIPs, then those for this server's addresses.
+    """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
 
-    `own` are this server's MAC addresses. Of a flood only a part is read.
+    `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
+    include the nodes' own.
     """
     found = set()
     for ear in ears:
@@ -67,10 +81,7 @@ def heard(ears: Sequence[socket.socket], config: FarmConfig, own: Collection[byt
             for _ in range(_AT_ONCE):
                 found.add(read_claim(ear.recv(_FRAME_BYTES), (*config.vips, *config.me.addresses)))
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
-    # In a directed farm every node announces VIPs at its own MAC. The filter hides those frames only for ARP.
-    versions = (4,) if config.delivery is Delivery.DIRECTED else (4, 6)
-    about_vips = {one for one in found if one and one[0] in config.vips}
-    return {one for one in about_vips if one[1] != config.virtual_mac and one[0].version in versions}, stolen
+    return {one for one in found if one and one[0] in config.vips and one[1] != config.virtual_mac}, stolen
 
 
 def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address, set[bytes]]:

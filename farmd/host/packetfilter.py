@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 from farmd.base.errors import KernelError, reason
 
-LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
+LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x05, 0x15, 0x06
 _SO_ATTACH_FILTER = 26
 WHOLE = 0xFFFFFFFF
 

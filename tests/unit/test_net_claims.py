@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from hypothesis import given
@@ -14,8 +17,11 @@ from scapy.layers import inet6
 from scapy.layers.l2 import ARP, Ether
 from scapy.packet import Packet
 
-from farmd.host import claims
+from farmd.config.farmconfig import Delivery
+from farmd.daemon import rivals
+from farmd.host import claims, neighbour
 from farmd.host.packetfilter import Instruction, attach
+from farmd.model.rules import Address
 from tests.unit import farms
 
 RIVAL = "02:00:00:00:be:ef"
@@ -40,22 +46,62 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_a_claim_passes_the_sockets_filter_and_is_read(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    frame: Packet = CASES[case][0]
-    config, vip = farms.config(), CASES[case][1]
+Send = Callable[[bytes], None]
+
+
+@pytest.fixture
+def send(monkeypatch: pytest.MonkeyPatch) -> Iterator[Send]:
+    """Brings a frame to the sockets of `claims.listen`, through the kernel and their filters."""
+    wires: list[tuple[int, socket.socket]] = []
+
+    def hear(_interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
+        wire, ear = map(undo.enter_context, socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+        attach(ear, program)
+        wires.append((protocol, wire))
+        return ear
+
+    def bring(frame: bytes) -> None:
+        for protocol, wire in wires:
+            if protocol == int.from_bytes(frame[12:14]):
+                wire.send(frame)
+
     with ExitStack() as undo:
-
-        def hear(_interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
-            wire, ear = map(undo.enter_context, socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
-            attach(ear, program)
-            if protocol == frame.type:
-                wire.send(bytes(frame))
-            return ear
-
         monkeypatch.setattr(claims, "hear", hear)
-        found, _ = claims.heard(claims.listen("eth0", config.vips), config, ())
-    assert found == ({(vip, bytes.fromhex("02000000beef"))} if vip else set())
+        yield bring
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_claim_passes_the_sockets_filter_and_is_read(case: str, send: Send) -> None:
+    config, (frame, vip) = farms.config(), CASES[case]
+    ears = claims.listen("eth0", config.vips)
+    send(bytes(frame))
+    assert claims.heard(ears, config, ())[0] == ({(vip, bytes.fromhex("02000000beef"))} if vip else set())
+
+
+@pytest.mark.parametrize("head", [FROM_OTHER, FROM_OTHER / inet6.IPv6ExtHdrHopByHop()], ids=["plain", "hop-by-hop"])
+def test_advertisements_for_other_addresses_hide_no_claim(head: Packet, send: Send) -> None:
+    config, noise = farms.config(), bytes(head / inet6.ICMPv6ND_NA(tgt="fd77::213") / TARGET)
+    ears = claims.listen("eth0", config.vips)
+    for _ in range(100):
+        send(noise)
+    send(bytes(FROM_OTHER / SAYS / TARGET))
+    assert claims.heard(ears, config, ())[0] == {(farms.VIP6, bytes.fromhex("02000000beef"))}
+
+
+@pytest.mark.parametrize("vip", [farms.VIP4, farms.VIP6], ids=str)
+@pytest.mark.parametrize(("mac", "answers"), [(b"\2rival", 1), (b"\2peer1", 0), (b"\2mine1", 0)])
+def test_a_directed_farm_contradicts_strangers_only(
+    vip: Address, mac: bytes, answers: int, send: Send, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rivals, "peer_macs", lambda _: {b"\2peer1"})
+    monkeypatch.setattr(claims, "rivals", MagicMock(side_effect=asyncio.CancelledError))  # Ends the first turn.
+    engine, links = AsyncMock(), [MagicMock(mac=b"\2mine1")]
+    watch = rivals.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock())
+    watch.listen(["eth0"], links)
+    send(neighbour.announcement(mac, vip))
+    with suppress(asyncio.CancelledError):
+        asyncio.run(watch.run())
+    assert [call.args for call in engine.ask.mock_calls] == [("announce",)] * answers
 
 
 @given(st.sampled_from([0, 43, 58, 60]), st.binary(max_size=64))
