@@ -24,13 +24,15 @@ from farmd.host import setup
 from farmd.host.addresses import places
 from farmd.host.linkioctl import carrier_of, uses_arp
 from farmd.host.netlink import refused
-from farmd.host.routes import KernelWay, knows_a_router, way
+from farmd.host.routes import KernelWay, advertised_s, knows_a_router, way
 from farmd.model.rules import Address
 
 _MEND_S = 0.5
 """A new IPv6 address gets its local route a moment later."""
 _BELIEVE_S = 5.0
 """A network manager that sets an interface up anew has put its routes back by then."""
+_RENEWED_S = 300.0
+"""An advertised route counts when it has outlasted its first lifetime by this much: a router keeps renewing it."""
 _FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
 """Addresses for documentation: only a default route leads there."""
 _FILE = "routes.json"
@@ -65,6 +67,8 @@ class AnswerWatch:
         self._had_arp: set[str] = set()
         self._had_neighbours: set[Address] = set()
         self._had_router: set[Address] = set()
+        self._counts_at_s: dict[Address, float] = {}
+        """For each VIP whose default route is an advertised one: when that route begins to count."""
         self._path, self._noted = run_dir / _FILE, ""
         self._inherited: set[str] = set()
         """The last farmd's faults. They count at once, or this node would take clients at each restart."""
@@ -84,7 +88,7 @@ class AnswerWatch:
         """Look at this network namespace; returns what was mended. Raises KernelError."""
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-                found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config)]
+                found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
                 is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         except OSError as error:
             raise refused("routes", error.errno or 0) from error
@@ -131,7 +135,7 @@ class AnswerWatch:
             step = f"Run `sysctl net/ipv6/conf/{names[0]}/disable_ipv6=0`, and give it its IPv6 address and routes"
             yield AnswerFault(text, step, is_sure=True)
 
-    def _of_vips(self, config: FarmConfig) -> Iterator[AnswerFault]:
+    def _of_vips(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
         there = places()
         for vip in (vip for vip in config.host_vips if vip in there):
             if way(vip) is not KernelWay.LOCAL:
@@ -142,7 +146,9 @@ class AnswerWatch:
             near, far = way(next(one for one in beside if one not in there), vip), way(_FAR[vip.version], vip)
             if near is KernelWay.NEIGHBOUR:
                 self._had_neighbours.add(vip)
-            if far in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
+            if far not in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
+                self._counts_at_s.pop(vip, None)
+            elif vip not in self._had_router and self._is_meant(config, vip, now_s):
                 self._had_router.add(vip)
             if near is KernelWay.NONE and vip in self._had_neighbours:
                 text = f"this node has lost its route to the network of VIP {vip}, so it cannot answer clients there"
@@ -150,6 +156,13 @@ class AnswerWatch:
                 yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
             elif far is KernelWay.NONE and vip in self._had_router:
                 yield _without_default_route(config, vip.version)
+
+    def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
+        """Whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""
+        if vip.version == 4 or (config.gateway is not None and config.gateway.version == 6):
+            return True
+        left_s = advertised_s(_FAR[6], vip)
+        return left_s is None or now_s >= self._counts_at_s.setdefault(vip, now_s + left_s + _RENEWED_S)
 
 
 def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:

@@ -148,6 +148,32 @@ def test_a_node_that_never_had_a_default_route_is_well(kept: KeptHost) -> None:
     assert kept.after(7) == (True, "")
 
 
+@pytest.mark.parametrize(
+    ("origin", "gateway", "stood_s", "is_missed"),
+    [
+        ("proto ra expires 4", None, 4, False),
+        ("proto ra expires 9000", None, 9000, False),
+        ("proto ra expires 1800", None, 2200, True),
+        ("proto ra", None, 400, True),
+        ("proto ra expires 1800", "fd01::2", 4, True),
+        ("proto static", None, 4, True),
+    ],
+)
+def test_an_advertised_default_route_is_missed_only_if_a_router_has_kept_it_up(
+    kept: KeptHost, origin: str, gateway: str | None, stood_s: int, is_missed: bool
+) -> None:
+    kept.config = replace(kept.config, gateway=ip_address(gateway) if gateway else None)
+    kept.start()
+    for _ in range(2):  # The time between two routes does not count.
+        kept.host.ip(f"-6 route add default via fd01::2 {origin}")
+        kept.after(1)
+        kept.now_s += stood_s
+        kept.after(1)
+        kept.host.ip("-6 route del default")
+        assert ("lost its IPv6 default route" in kept.after(7)[1]) == is_missed
+        kept.now_s += 1000
+
+
 @pytest.mark.parametrize("change", ["route add blackhole 203.0.113.0/24", "route del default"])
 def test_routes_that_are_changed_and_still_lead_to_clients_are_no_fault(kept: KeptHost, change: str) -> None:
     kept.host.ip(DEFAULT)
