@@ -41,6 +41,20 @@ def test_its_group_goes_to_the_others_and_comes_back() -> None:
     assert not status(world, 0).view.hindered
 
 
+def test_a_node_that_is_drained_while_its_application_is_dead_is_not_said_to_take_clients() -> None:
+    world = formed(Farm(3))
+    world.hinder(N1, 0, True)
+    world.hinder(N2, 0, True)
+    wait(world, SECOND)
+    world.request(N0, Drain(N1))
+    wait(world, SECOND)
+    assert EventType.MEMBER_DRAINED in told(world, 0)
+    assert EventType.SHARE_TAKEN not in told(world, 0)
+    world.hinder(N2, 0, False)
+    wait(world, SECOND)
+    assert told(world, 0).count(EventType.SHARE_TAKEN) == 1
+
+
 def test_a_new_module_sends_no_client_to_another_one_that_is_dead() -> None:
     """Its group comes first, so the others have new numbers. One more service of the same groups follows."""
     world = formed(Farm(3, groups=2))

@@ -107,6 +107,7 @@ def _hindered(state: State, before: View, view: View) -> None:
         for node in sorted((now - was) & view.members):
             text = f"{state.name(node)} gives its clients of {name} to {', '.join(map(state.name, to))}"
             state.tell(EventType.SHARE_GIVEN, text, member=node, group=name, to=to, epoch=view.epoch)
-        for node in sorted((was - now) & view.members):
+        # A drained node, or one without a weight, no longer counts as hindered, but it takes no clients.
+        for node in sorted(node for node in was - now if view.weight(group, node)):
             text = f"{state.name(node)} takes clients of {name} again"
             state.tell(EventType.SHARE_TAKEN, text, member=node, group=name, epoch=view.epoch)
