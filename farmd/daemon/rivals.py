@@ -94,10 +94,18 @@ class Rivals:
 
     async def run(self) -> None:
         """Look until cancelled."""
-        ask_at_s = 0.0
+        # Side by side: asking takes seconds, and no claim shall wait for that.
+        both = asyncio.create_task(self._hear()), asyncio.create_task(self._ask())
+        try:
+            await asyncio.gather(*both)
+        finally:
+            for task in both:
+                task.cancel()
+
+    async def _hear(self) -> None:
         while self.config.filters:
             with suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, ask_at_s - monotonic())):
+                async with asyncio.timeout(_RIVALS_S):  # A doubtful claim ripens in silence, too.
                     await readable(self._claims)
             await asyncio.sleep(_HEAR_S)  # A flood is read in pieces.
             config = self.config
@@ -114,18 +122,21 @@ class Rivals:
                 with suppress(FarmError):
                     await self._engine.ask("announce", claimed=True, spokesman_only=may_be_a_move)
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
-            found = self._believe(found) if config.delivery is not Delivery.DIRECTED else set()
+            if config.delivery is not Delivery.DIRECTED:
+                await self._name_rivals(self._believe(found))
+
+    async def _ask(self) -> None:
+        await asyncio.sleep(_HEAR_S)  # Lets the host's keeper look at the interfaces first.
+        while self.config.filters:
+            config, ask_at_s = self.config, monotonic() + _RIVALS_S
             with suppress(FarmError):
-                if monotonic() >= ask_at_s:
-                    if ask_at_s:  # A reload of nftables removes our table, and networks may come later.
-                        await asyncio.to_thread(sidedoors.close, config)
-                    ask_at_s = monotonic() + _RIVALS_S
-                    answers = await asyncio.to_thread(claims.rivals, config, self._links)
-                    peers = peer_macs(config)
-                    found |= {(vip, mac) for vip, macs in answers.items() for mac in macs - peers}
-                # Name no rivals if a view has just put another configuration in force: its delivery may differ.
-                if found and self._engine.goes_by_our_config(await self._engine.report()):
-                    self._name_rivals(found)
+                answers = await asyncio.to_thread(claims.rivals, config, self._links)
+                peers = peer_macs(config)
+                await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - peers})
+            await asyncio.sleep(ask_at_s - monotonic())
+            if self.config.filters:
+                with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.
+                    await asyncio.to_thread(sidedoors.close, self.config)
 
     def _defend(self, stolen: Iterable[claims.Claim]) -> None:
         """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
@@ -151,10 +162,13 @@ class Rivals:
             del self._doubtful[claim]
         return {claim for claim in found if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
-    def _name_rivals(self, found: Iterable[claims.Claim]) -> None:
-        for claim in sorted(found, key=str):
-            if self.seen.see(claim):
-                self._tell("vip.claimed", self.sentence(claim))
+    async def _name_rivals(self, found: set[claims.Claim]) -> None:
+        with suppress(FarmError):
+            # Name no rivals if a view has just put another configuration in force: its delivery may differ.
+            if found and self._engine.goes_by_our_config(await self._engine.report()):
+                for claim in sorted(found, key=str):
+                    if self.seen.see(claim):
+                        self._tell("vip.claimed", self.sentence(claim))
 
     def sentence(self, claim: claims.Claim) -> str:
         """The sentence that tells people about `claim`."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
 
@@ -90,17 +91,32 @@ def test_advertisements_for_other_addresses_hide_no_claim(head: Packet, send: Se
 
 @pytest.mark.parametrize("vip", [farms.VIP4, farms.VIP6], ids=str)
 @pytest.mark.parametrize(("mac", "answers"), [(b"\2rival", 1), (b"\2peer1", 0), (b"\2mine1", 0)])
-def test_a_directed_farm_contradicts_strangers_only(
+def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_network(
     vip: Address, mac: bytes, answers: int, send: Send, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rivals, "peer_macs", lambda _: {b"\2peer1"})
-    monkeypatch.setattr(claims, "rivals", MagicMock(side_effect=asyncio.CancelledError))  # Ends the first turn.
+    monkeypatch.setattr(rivals, "_HEAR_S", 0.0)
     engine, links = AsyncMock(), [MagicMock(mac=b"\2mine1")]
     watch = rivals.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock())
     watch.listen(["eth0"], links)
-    send(neighbour.announcement(mac, vip))
-    with suppress(asyncio.CancelledError):
-        asyncio.run(watch.run())
+    asking, may_end = threading.Event(), threading.Event()
+
+    def ask(*_: object) -> dict[Address, set[bytes]]:
+        asking.set()
+        may_end.wait(10)
+        return {}
+
+    async def claim() -> None:
+        running = asyncio.create_task(watch.run())
+        await asyncio.to_thread(asking.wait, 10)
+        send(neighbour.announcement(mac, vip))
+        for _ in range(20):
+            await asyncio.sleep(0.005)
+        running.cancel()
+        may_end.set()
+
+    monkeypatch.setattr(claims, "rivals", ask)
+    asyncio.run(claim())
     assert [call.args for call in engine.ask.mock_calls] == [("announce",)] * answers
 
 
