@@ -4,8 +4,8 @@
 //
 // In image mode the copy is one file, the *image*, which is too large to be read in that moment. So the trial copies
 // the image beforehand. Then it copies again only the pieces of 64 KiB that the receiver has noted as written.
-// The note does not say in which file a piece lies. So the trial may copy a piece of the image that has not changed,
-// which only costs a little time.
+// The receiver notes writes to every file, also in the mirror's other directories, and does not note which file it
+// wrote. So the trial may copy a piece of the image that has not changed, which only costs a little time.
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>

@@ -344,8 +344,8 @@ def verify(
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
         step = (
             "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
-            "To overwrite the secondary's, run "
-            f"`farmctl mirror verify {name} --repair`. If the secondary's is right, `swap` first"
+            "If the secondary's is right, `swap` first. "
+            f"Then run `farmctl mirror verify {name} --repair` on the primary: it overwrites the secondary's"
         )
         if result["counters"]["errors"]:
             step = (

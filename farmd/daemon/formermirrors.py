@@ -2,7 +2,8 @@
 """Mirrors of modules that are out of the configuration. Their directories become ordinary ones, with their files.
 
 A person who removes a module stops it first. A module can also vanish while it runs, as when an unconfirmed change is
-taken back. Its application then goes on where it ran, because people were told that all is as it was before.
+taken back. farmd then stops the application, removes the mirror, and starts the application again on the server where
+it ran: taking a change back must leave the application running.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ class FormerMirrors:
             raise TimedOut(f"mirror {name}", "it does not answer", "Wait: farmd asks it again")
         history = status.get("history", [])
         if history and history[-1]["node"] != status["node"]:
-            # Else: 1. the mirror is stopped, and tells no history any more; 2. farmd is reloaded, asks again, and
-            # starts the application on both servers.
+            # The other server ran it. Forget the module now, or else: 1. `_drop` stops the mirror, whose status then
+            # has no history; 2. farmd is reloaded, asks again, and starts the application on this server, too.
             memory.forget(self._folder / name)
             return []
         with suppress(FarmError):
@@ -90,7 +91,8 @@ class FormerMirrors:
         failure = None
         try:
             for unit in reversed(units):
-                with suppress(TimedOut):  # A last checkpoint takes its time; `start` waits for the end.
+                # A database may need longer to write its data out. `systemd.start` below waits until it has stopped.
+                with suppress(TimedOut):
                     await systemd.stop(unit, _STOP_S)
             # Before the mirror goes: after that, a farmd that restarts finds nothing left to do.
             for unit in self._units(name):
@@ -100,7 +102,8 @@ class FormerMirrors:
             memory.forget(self._folder / name)
         except FarmError as error:
             failure = error
-        # Not in a `finally`: when farmd ends the files may be on their way, and the next farmd waits for them.
+        # Not in a `finally`: if farmd ends meanwhile, the removal may still be moving the files out of the image.
+        # The application must not start before that has ended.
         for unit in units:
             await systemd.start(unit)
         if failure is not None:

@@ -26,7 +26,10 @@ NO_CONTENT = MirrorContent("", "")
 
 
 def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
-    """Refused if the server with a new mirror's content is away: its application would wait for a person's order."""
+    """Raise Refused unless the server with the first content is in `agreed`, the servers that agree to this change.
+
+    Otherwise the module would wait until a person promotes a copy.
+    """
     module, node = content
     pair = next((one.pair for one in after.modules if one.name == module), None)
     if module and (pair is None or node not in pair.nodes):

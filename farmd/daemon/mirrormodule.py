@@ -176,7 +176,7 @@ class MirrorModule:
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
-            self._keeper.allow(False, at_once=True)  # The first step may wait for the engine, and restarts would fail.
+            self._keeper.allow(False, at_once=True)  # Its files are gone, and the first step may wait for the engine.
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
@@ -200,7 +200,7 @@ class MirrorModule:
         copy = self._copy_of(await self._mirrors.status(self._mirror.name))
         name = f"module {self._keeper.config.name}"
         if copy.role is not CopyRole.PRIMARY:
-            raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run it on {self._peer.name}")
+            raise Refused(name, f"it is not primary on {self._config.me.name}", f"Run `swap` on {self._peer.name}")
         if not copy.connected:
             step = f"The module stays here. Start {self._peer.name}, and wait until both copies are in sync"
             raise Refused(name, f"{self._peer.name} does not answer", step)

@@ -29,7 +29,8 @@ def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
     name = f"mirror {status['name']}"
     look = f"See `farmctl mirror status {status['name']}`"
     if status["role"] in ("stopped", "silent"):
-        yield ProblemData(severity="error", text=f"{name} does not run: {status['why']}", next_step=look, order="look")
+        state = "does not run" if status["role"] == "stopped" else "is silent, but may still run"
+        yield ProblemData(severity="error", text=f"{name} {state}: {status['why']}", next_step=look, order="look")
     elif status.get("split"):
         demote = f"Only if that side is primary, run `farmctl mirror demote {status['name']}` there"
         give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"

@@ -263,7 +263,7 @@ class Mirrors(Part):
             try:
                 await self._launcher.start(program)
             except FarmError:
-                # It may only take longer than `start` waits, or have removed the mirror and kept its image.
+                # No failure if the removal still runs, or if it has removed the mirror and only kept the image.
                 if not await self._launcher.runs(program) and (folder / FILE).exists():
                     raise
         # Moving the files out of an image may take any time, so then there is no limit.
@@ -295,7 +295,7 @@ class Mirrors(Part):
         return {"accepted": True, **answer["data"]}
 
     async def is_replaced(self, name: str) -> bool:
-        """Whether its register says that the other server has taken over. Raises FarmError without an answer."""
+        """Whether this copy is not primary, or the register shows a takeover. Raises FarmError without an answer."""
         return bool((await self._process(name).ask("is-replaced", within_s=_REGISTER_S))["data"])
 
     # ---- one mirror ----

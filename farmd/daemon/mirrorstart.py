@@ -46,7 +46,8 @@ class MirrorStarter:
             return
         self._due_s = time.monotonic() + _AGAIN_S
         try:
-            await self._mirrors.ensure(self._mirror)  # First, so that the application still serves meanwhile.
+            # Create the mirror first: the application serves until `clear` stops its services.
+            await self._mirrors.ensure(self._mirror)
             await self._checkpoint.write()
             await self._keeper.clear()
             await self._mirrors.keep_running(self._mirror)

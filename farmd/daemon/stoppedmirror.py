@@ -15,7 +15,7 @@ _UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclud
 
 
 def stopped_status(folder: Path) -> dict[str, Any]:
-    """A mistake in the mirror's file does not raise: other mirrors must show."""
+    """A mistake in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
     told: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
     with suppress(FarmError):
         config = load_or_recall(folder)

@@ -255,7 +255,8 @@ class Stage(Site):
         self.orders.append({**place, **body})
         if place.get("verb") == "prim" and body.get("accept") != self.loss:
             cause = f"this copy is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
-            raise Refused("promote", cause, "Start node 2 instead; only if it is lost for good", self.loss)
+            step = "Start node 2 instead, and promote it. Only if it is lost for good, promote this node"
+            raise Refused("promote", cause, step, self.loss)
         return Operation(accepted=True, text="done")
 
     async def _catalogue(self, request: Request) -> CatalogueData:

@@ -264,7 +264,8 @@ def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: 
         status, page = await site.browse("POST", order)
         assert status == 409
         assert "since 03:12 would be lost" in words(page)
-        assert "Start node2 instead; only if it is lost for good, accept that below." in words(page)
+        assert "Start node2 instead" in words(page)
+        assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
         assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
         assert await site.browse("POST", order, accept=loss) == (303, "/modules/shopdb")
         assert [one.get("accept") for one in site.orders] == [None, loss]

@@ -13,7 +13,7 @@ import pytest
 from starlette.requests import Request
 
 from farmd.base.clock import utc_of_s, utc_text
-from farmd.base.errors import Refused
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.config.farmconfig import Member, ServerConfig
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
@@ -59,6 +59,25 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
             await mirrors.order("m", "promote", {})
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [
+        (TimedOut, "mirror m is silent, but may still run: it did not answer within 1 s"),
+        (DaemonUnreachable, "mirror m does not run: it was killed"),
+    ],
+)
+def test_a_silent_mirror_is_not_said_to_have_stopped(tmp_path: Path, error: type[FarmError], text: str) -> None:
+    """It may still be primary, and "does not run" invites a promotion of the other server."""
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    ask = AsyncMock(side_effect=error("mirror m", "it did not answer within 1 s", ""))
+    mirrors._processes["m"] = AsyncMock(ask=ask, trouble="it was killed", hangs=False)
+
+    (problem,) = asyncio.run(mirrors.show()).problems
+    assert problem["text"] == text
 
 
 @pytest.mark.parametrize("has_module", [True, False])

@@ -245,8 +245,8 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     if agent.core.record.consistent or agent.core.record.generation == BLANK:
         return ""
     if (kept := agent.snapshot.record) is not None:
-        step = "if the primary is lost, promote --accept stale restores that state"
-        return f"; its last consistent state ({kept.generation}) is kept: {step}"
+        step = "if the primary is lost, `promote --accept stale` here restores that state"
+        return f"; this copy's last consistent state ({kept.generation}) is kept: {step}"
     if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this copy is still consistent"
     only_one = "; until that ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The texts of refused orders: what was ordered, why it is refused and what would be lost, and the next step.
 
-Some next steps seem to break off. `Refused` completes them: it appends `: --accept WORD`, from its fourth argument.
+`Refused` appends `: --accept WORD` to a next step, from its fourth argument. That option is for the node that refuses,
+so the step must not end with an order for the peer.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ def denied(state: MirrorState, register: Register) -> Refused:
         return Refused(
             "promote",
             "the arbiter knows nothing of this mirror yet, as after a change of the store",
-            "Promote the server that was primary last. If that is this server, or its peer is lost for good",
+            f"Promote the server that was primary last. Only if that is this server, or {state.peer_name} is lost for "
+            "good, promote this node",
             Accept.STALE.word,
         )
     if mine.epoch > registered.epoch:
@@ -31,7 +33,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
             "promote",
             f"this copy has generation {mine}, the arbiter only knows {registered}: its register was restored from "
             "an older state, or belongs to another mirror",
-            "Find out why; only if this copy is the right one",
+            "Find out why. Only if this copy is the right one, promote this node",
             Accept.STALE.word,
         )
     peer, theirs = state.peer_name, state.peer_hello
@@ -41,11 +43,11 @@ def denied(state: MirrorState, register: Register) -> Refused:
             "to overwrite it, promote this node"
         )
     elif theirs is not None and theirs.generation == BLANK:
-        step = f"{peer} has no copy any more. If that copy was given up, or is lost for good"
+        step = f"{peer} has no copy any more. If that copy was given up, or is lost for good, promote this node"
     elif theirs is not None:
-        step = f"Promote {peer} instead; only if its copy is not to count"
+        step = f"Promote {peer} instead. Only if you give its copy up, promote this node"
     else:
-        step = f"Start {peer} instead; only if it is lost for good"
+        step = f"Start {peer} instead, and promote it. Only if it is lost for good, promote this node"
     return Refused(
         "promote",
         f"this copy is stale: it has generation {mine}, the mirror's data is at {registered}, begun by "
@@ -59,13 +61,13 @@ def restored(state: MirrorState) -> Refused:
     """This node was restored from a snapshot, and the peer was not."""
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
-    back = f"Only to go back to that moment, first run {GIVE_UP} there, then promote this node"
+    back = f"Only to go back to that moment, first run {GIVE_UP} on {peer}, then promote this node"
     if theirs is None:
         step, back = f"Start {peer}, and promote it", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
         step = (
             f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
-            "that copy; then run `promote` there, and accept what it names"
+            f"that copy; then run `promote` on {peer}, and accept what it names"
         )
     return Refused(
         "promote",
@@ -84,14 +86,15 @@ def out_of_touch(state: MirrorState) -> Refused:
             f"{peer} was set up anew, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files",
+            f"promote {peer} with `--accept first`: that deletes this node's files. To keep them, promote this node",
             Accept.STALE.word,
         )
     return Refused(
         "promote",
         f"{peer} may have served without this node, and has not been heard since. What it acknowledged then would be "
         "lost",
-        f"Start {peer}, and try again when it is connected; if it did not serve, or is lost for good",
+        f"Start {peer}, and try again when it is connected. Only if it did not serve, or is lost for good, promote "
+        "this node now",
         Accept.STALE.word,
     )
 
@@ -100,9 +103,9 @@ def half_synced(state: MirrorState, order: Promote) -> Refused:
     """This copy is a mixture of old and new files."""
     kept = "; its last consistent state is kept" if order.has_snapshot else ""
     peer = state.peer_name
-    step = f"Start {peer} and let the resync end; only if it is lost for good"
+    step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
     if state.peer_hello is not None and state.peer_hello.consistent:
-        step = f"Promote {peer}: it then brings this copy up to date; only if its copy is not to count"
+        step = f"Promote {peer}: it then brings this copy up to date. Only if you give its copy up, promote this node"
     if state.has_stale_peer:
         step = (
             f"This copy has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
@@ -124,7 +127,8 @@ def differs(state: MirrorState) -> Refused:
         f"the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
         "damaged, and this copy may also be stale",
         "farmd cannot know which copy is right: look at both. Promote the node with the right one, and run "
-        f"`farmctl mirror resync NAME` there. Only if this copy is the right one, or {peer} is lost for good",
+        f"`farmctl mirror resync NAME` there. Only if this copy is the right one, or {peer} is lost for good, "
+        "promote this node",
         Accept.STALE.word,
     )
 
@@ -141,7 +145,7 @@ def blank(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         "this copy holds nothing of the mirror yet",
-        f"Promote {state.peer_name}; to begin the mirror with the files of this node",
+        f"If {state.peer_name} has the right files, promote it. Only if the files here are right, promote this node",
         Accept.FIRST.word,
     )
 
@@ -152,7 +156,7 @@ def peer_has_data(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"this copy holds nothing of the mirror yet, and {peer} has the mirror's data",
-        f"Promote {peer}. To replace that data with the files of this node, first run {GIVE_UP} there.",
+        f"Promote {peer}. To replace that data with the files of this node, first run {GIVE_UP} on {peer}.",
     )
 
 
@@ -167,10 +171,11 @@ def not_first(state: MirrorState) -> Refused:
 
 def peer_serves(state: MirrorState) -> Refused:
     """The peer is primary and connected."""
-    step = f"Use swap on {state.peer_name}: it hands over without losing anything."
+    peer = state.peer_name
+    step = f"Use swap on {peer}: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
-        step = "Wait until both are in sync, then swap there. Or demote it there, and lose what this copy lacks."
-    return Refused("promote", f"{state.peer_name} is primary", step)
+        step = f"Wait until both are in sync, then use swap on {peer}. Or demote {peer}, and lose what this copy lacks."
+    return Refused("promote", f"{peer} is primary", step)
 
 
 def disk_hangs(state: MirrorState) -> Refused:
@@ -181,8 +186,8 @@ def disk_hangs(state: MirrorState) -> Refused:
 def mend_the_disk(state: MirrorState) -> str:
     """The next step for a node that is not primary, and whose disk hangs."""
     if state.record.peer_stale and state.newer_peer is None:
-        return f"mend it: {state.peer_name} may lack what was written here"
-    return f"mend it, or promote {state.peer_name}"
+        return f"mend that disk: {state.peer_name} may lack what was written here"
+    return f"mend that disk, or promote {state.peer_name}"
 
 
 def handed_over(state: MirrorState) -> Refused:
@@ -193,7 +198,8 @@ def handed_over(state: MirrorState) -> Refused:
     return Refused(
         "promote",
         f"{state.peer_name} was told to take over, and has not answered yet",
-        f"Wait a moment; if no answer comes, stop {state.peer_name} first, or accept the loss",
+        f"Wait a moment. If no answer comes, stop {state.peer_name}, and try again. Only if you give up what programs "
+        "may have written there, promote this node now",
         Accept.STALE.word,
     )
 
