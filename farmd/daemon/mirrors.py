@@ -224,7 +224,8 @@ class Mirrors(Part):
         await self._process(name).start()
         self._want(name, wanted=True)
         status = await self._ready(name)
-        return {"accepted": True, "text": f"mirror {name} runs: {status['why']}"}
+        state = "has ended at once" if status["role"] == "stopped" else "runs"
+        return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
 
     async def _ready(self, name: str) -> Mapping[str, Any]:
         """Wait until the agent knows its role, and return its status."""
@@ -276,7 +277,8 @@ class Mirrors(Part):
             for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
                 refuse_if_cover_moved(folder, each)
             raise FarmError(f"mirror {name}", f"it was not removed: {unit} {said}", f"See `journalctl -u {unit}`")
-        text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} is an ordinary directory again"
+        ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
+        text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
         if keeps_image := KEEPS_IMAGE in (said or ""):
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
             text = f"mirror {name} is forgotten here, but {str(said).rstrip('.')}. "
