@@ -278,7 +278,7 @@ class LocalFarm:
         if self._config.health is None:
             drop_inherited()
             return
-        checks = HealthChecks(self._config, self._engine.report, self._listeners, boot_ns, self._module_here)
+        checks = HealthChecks(self._config, self._engine.report, self._served, boot_ns, self._module_here)
         server = HealthServer(checks, self._config.health)
         try:
             await server.start()
@@ -295,6 +295,10 @@ class LocalFarm:
 
     def _listeners(self) -> list[listeners.Listener]:
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
+
+    def _served(self) -> list[listeners.Listener]:
+        keepers = (part for part in self._daemon.parts if isinstance(part, HostKeeper))
+        return self._listeners() + [one for keeper in keepers for one in keeper.served_by_nat()]
 
     def _on_event(self, event: dict[str, Any]) -> None:
         if event["type"] == VOTE_WANTED:

@@ -145,6 +145,11 @@ class HostKeeper(Part):
         problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
         return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
 
+    def served_by_nat(self) -> list[Listener]:
+        """The ports that NAT leads to a service. None behind a balancer: another server may have answered the test."""
+        led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
+        return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
+
     def _nothing_on(self, rules: Sequence[Rule]) -> str:
         return f"nothing on {self._config.me.name} listens on {named(rules)}"
 

@@ -43,6 +43,8 @@ class UnservedRules:
         """Rules that have clients on this node, but no service."""
         self.untold: tuple[Rule, ...] = ()
         """The silent rules that the engine does not report as missing, because they never had a listener here."""
+        self.led: tuple[Rule, ...] = ()
+        """Rules without a socket here, whose VIP accepted a test connection: NAT leads them to a service."""
         self._missed: tuple[Rule, ...] = ()
         """Rules that were reported as silent and still have no service. Their clients may be elsewhere by now."""
         self._tried: dict[Rule, tuple[bool | None, float]] = {}
@@ -57,6 +59,7 @@ class UnservedRules:
         if self._listener_memory is not None:
             self._listener_memory.see(empty)
         missing: Collection[int] = ()
+        without_socket = empty
         if empty:
             report = await self._engine.report()
             has_clients = _has_clients(report, self._config)
@@ -72,6 +75,7 @@ class UnservedRules:
                 await self._engine.ask("silent", rules=sorted(known))
                 report = await self._engine.report()
             missing = report.missing
+        self.led = tuple(rule for rule in without_socket if rule not in empty)
         self.silent = empty and tuple(filter(has_clients, empty))
         self.untold = tuple(rule for rule in self.silent if rule.index not in missing)
         for rule in self.untold:
