@@ -218,7 +218,8 @@ static int farm_sessions_since(int map_fd, uint64_t since_ns, uint32_t *places)
 		if (error && errno != ENOENT) // ENOENT: this was the last batch
 			return -errno;
 		for (uint32_t i = 0; i < count && found < FARM_SESSIONS; i++) {
-			if (sessions[i].here == FARM_HERE && ends[i].client_port && sessions[i].seen_ns >= since_ns)
+			if (sessions[i].here && sessions[i].here != FARM_ELSEWHERE && ends[i].client_port &&
+			    sessions[i].seen_ns >= since_ns)
 				places[found++] = sessions[i].place;
 		}
 	}

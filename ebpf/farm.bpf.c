@@ -44,11 +44,11 @@ static __always_inline enum farm_reason decide(struct xdp_md *ctx, __u8 state, c
 		return state & FARM_OWN ? FARM_ACCEPT_FRESH_NEW : FARM_DROP_HELD_NEW;
 	if (p->segment == OPENING && state & FARM_OWN) {
 		if (act)
-			farm_note_beginning(&copy, place, FARM_HERE);
+			farm_note_beginning(ctx, &copy, place, 1);
 		return FARM_ACCEPT_FRESH_NEW;
 	}
 
-	claim = farm_local_claim(ctx, &copy);
+	claim = farm_local_claim(ctx, &copy, act);
 	if (claim == COOKIE_CLAIM)
 		return FARM_ACCEPT_COOKIE;
 	if (state & FARM_OWN && claim == SOCKET_CLAIM)
@@ -62,7 +62,7 @@ static __always_inline enum farm_reason decide(struct xdp_md *ctx, __u8 state, c
 	if (p->segment != OPENING)
 		return FARM_DROP_HELD_UNKNOWN;
 	if (act)
-		farm_note_beginning(&copy, place, FARM_ELSEWHERE);
+		farm_note_beginning(ctx, &copy, place, 0);
 	return FARM_DROP_HELD_NEW;
 }
 

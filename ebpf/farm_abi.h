@@ -228,18 +228,21 @@ struct farm_session_ends {
 	__u16 protocol;
 };
 
-// FARM_ELSEWHERE: the client has begun a TCP connection at another node. What NAT still knows here of its port is over.
+// Anybody can forge a SYN, so a SYN only raises a question. The client's next segment answers it: see nat_claims().
 enum farm_whereabouts {
 	FARM_HERE = 1,
-	FARM_ELSEWHERE = 2,
+	FARM_ELSEWHERE = 2, // the client's TCP connection is at another node; what NAT knows here of its port is over
+	FARM_SYN_HERE = 3,  // our stack got a SYN, and had no connection of these ports
+	FARM_SYN_ELSEWHERE = 4, // the owner got a SYN, though a connection of these ports is here
 };
 
 struct farm_session {
 	__u64 seen_ns;	// CLOCK_BOOTTIME of its last datagram, or of the first time that the segment below came
 	__u32 place;	// group * FARM_BUCKETS + bucket
 	__u32 sequence; // number of the segment that the client sends again and again; for QUIC see sessions.h
-	__u32 repeats;	// how often the client has sent it again: see farm_is_unanswered()
-	__u32 here;	// enum farm_whereabouts; 0: not here, as far as we know
+	__u32 syn;	// sequence number of the SYN, for FARM_SYN_HERE and FARM_SYN_ELSEWHERE
+	__u16 here;	// enum farm_whereabouts; 0: not here, as far as we know
+	__u16 repeats;	// how often the client has sent `sequence` again: see farm_is_unanswered()
 };
 
 // A SYN that was dropped because its bucket is another node's.

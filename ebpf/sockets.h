@@ -23,6 +23,10 @@ enum unanswered_constant {
 	UNANSWERED_PATIENCE = 3, // times as long if no node is dead: one may have lost its lease for a moment
 };
 
+enum nat_constant {
+	FIRST_FLIGHT_BYTES = 65536, // the first segment that arrives after a SYN begins within so many bytes of it
+};
+
 enum claim {
 	NO_CLAIM,
 	SOCKET_CLAIM,
@@ -112,32 +116,58 @@ static __always_inline enum claim socket_claims(struct bpf_sock *sk, struct xdp_
 
 // A connection that NAT gives to another address or port has no socket with the VIP. farmd tells the filter of those
 // that live here (farmd/cluster/engine/natwatch.py).
-static __always_inline enum claim nat_claims(const struct packet *p)
+//
+// The first segment after a SYN shows whether the client has sent that SYN: then it goes on from the SYN's number. If
+// not, the client's older connection lives. Only one node may take the segment: the other one's stack would reset it.
+static __always_inline enum claim nat_claims(struct xdp_md *ctx, const struct packet *p, __u32 act)
 {
 	struct farm_session_ends ends = {};
-	const struct farm_session *known = p->segment == OPENING ? NULL : find_session(p, &ends);
+	struct farm_session *known = p->segment == OPENING ? NULL : find_session(p, &ends);
+	struct cursor c = cursor_at(ctx, p->transport_at);
+	struct tcphdr *tcp = take(&c, sizeof(*tcp));
+	__u16 here = known ? known->here : 0;
 
-	return known && known->here == FARM_HERE ? SOCKET_CLAIM : NO_CLAIM;
+	if (known && tcp && p->segment == FOLLOWING && (here == FARM_SYN_HERE || here == FARM_SYN_ELSEWHERE)) {
+		int is_new = bpf_ntohl(tcp->seq) - known->syn <= FIRST_FLIGHT_BYTES;
+
+		here = is_new == (here == FARM_SYN_HERE) ? FARM_HERE : FARM_ELSEWHERE;
+		if (act)
+			known->here = here;
+	}
+	return here && here != FARM_ELSEWHERE ? SOCKET_CLAIM : NO_CLAIM;
 }
 
-// Notes where a connection begins, if NAT passes on those of its port: farmd marks such ports by a session without
-// client. Here: farmd reads only now and then which ones live here, and until then the client's next segments would be
-// dropped. Elsewhere: NAT may still know a dead connection of the same ports, and our stack would reset the new one.
-__noinline int farm_note_beginning(const struct packet *p, __u32 place, __u32 here)
+// Notes a SYN, if NAT passes on the connections of its port: farmd marks such ports by a session without client. At the
+// owner: farmd reads only now and then which ones live here, and until then the client's next segments would be
+// dropped. At a holder: NAT may still know a dead connection of the same ports, and our stack would reset the new one.
+__noinline int farm_note_beginning(struct xdp_md *ctx, const struct packet *p, __u32 place, __u32 is_owner)
 {
-	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place, .here = here};
+	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};
 	struct farm_session_ends ends = {};
+	const struct farm_session *before;
 	struct packet port = {};
+	struct tcphdr *tcp;
+	struct cursor c;
 
 	if (!p)
 		return 0;
 	port.vip = p->vip;
 	port.vip_port = p->vip_port;
 	port.protocol = p->protocol;
-	if (!find_session(&port, &ends))
+	c = cursor_at(ctx, p->transport_at);
+	tcp = take(&c, sizeof(*tcp));
+	if (!tcp || !find_session(&port, &ends))
 		return 0;
-	ends.client = p->client;
-	ends.client_port = p->client_port;
+	session.syn = bpf_ntohl(tcp->seq);
+	before = find_session(p, &ends);
+	if (before && (before->here == FARM_HERE || before->here == FARM_SYN_ELSEWHERE))
+		session.here = is_owner ? FARM_HERE : FARM_SYN_ELSEWHERE;
+	else if (is_owner)
+		session.here = FARM_SYN_HERE;
+	else if (before && before->here == FARM_SYN_HERE) // sent again after the bucket moved: the owner answers it
+		session.here = FARM_ELSEWHERE;
+	else
+		return 0;
 	return bpf_map_update_elem(&farm_sessions, &ends, &session, BPF_ANY);
 }
 
@@ -166,6 +196,7 @@ __noinline int farm_is_unanswered(struct xdp_md *ctx, const struct packet *p, __
 	// A bare ACK has the number of the next request, which must not count as sent again.
 	said.sequence = wants ? tcp->seq : ~tcp->seq;
 	said.here = before ? before->here : 0;
+	said.syn = before ? before->syn : 0;
 	if (wants && before && before->sequence == said.sequence) {
 		said.seen_ns = before->seen_ns;
 		said.repeats = before->repeats + 1;
@@ -177,8 +208,8 @@ __noinline int farm_is_unanswered(struct xdp_md *ctx, const struct packet *p, __
 }
 
 // Whether a socket of this network namespace claims the packet. Returns an enum claim. Uses the `skc` look-up, which
-// also finds half-open and TIME_WAIT sockets.
-__noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p)
+// also finds half-open and TIME_WAIT sockets. `act`: notes what the packet shows.
+__noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p, __u32 act)
 {
 	struct bpf_sock_tuple tuple = {};
 	struct bpf_sock *sk;
@@ -201,11 +232,11 @@ __noinline int farm_local_claim(struct xdp_md *ctx, const struct packet *p)
 		sk = bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
 	}
 	if (!sk)
-		return nat_claims(p);
+		return nat_claims(ctx, p, act);
 	claim = socket_claims(sk, ctx, p);
 	listens = sk->state == BPF_TCP_LISTEN; // for others: Docker has a proxy on each port that it publishes
 	bpf_sk_release(sk);
-	return listens && claim == NO_CLAIM ? nat_claims(p) : claim;
+	return listens && claim == NO_CLAIM ? nat_claims(ctx, p, act) : claim;
 }
 
 #endif

@@ -46,7 +46,7 @@ class OldConnections:
         serves = is_member and report.started and report.deadline_ns > report.at_ns
         if self._had is None:
             vips = self._config.vips
-            self._had = sockets.connections(vips), conntrack.passed_on(vips)
+            self._had = sockets.connections(vips), list(conntrack.passed_on(vips))
             if boot_ns() - lost_ns > _CERTAIN_NS or serves:
                 self._lost = None
                 return

@@ -52,31 +52,38 @@ def note(
     ended: Mapping[Ends, tuple[int, int]],
     now_ns: int,
     known: Container[Ends] = (),
+    half_open: Container[Ends] = (),
 ) -> list[Ends]:
     """Tell the filter which TCP connections NAT passes on here, and which it no longer does; by group and bucket.
 
-    `known` are the connections of the last call. Returns those of them that are dead, because their clients have begun
-    anew at another node. A connection that is not in `known` is alive in any case: the other node died before it
-    answered, and this node got the SYN. Raises KernelError.
+    Returns those that are dead, because their clients talk to another node. Only two kinds can be: the `known` ones
+    of the last call, and the `half_open` ones, whose SYN may be forged. Any other has just had its handshake here.
+    Raises KernelError.
     """
     dead = []
     with open_pin(Map, pin_dir / "sessions") as pinned:
         for sessions, state in ((here, lib.FARM_HERE), (ended, 0)):
             for ends, (group, bucket) in sessions.items():
                 key = _key(ends)
-                if state and ends in known and _began_elsewhere(pinned.fd, key, now_ns):
+                seen, syn = _seen(pinned.fd, key, now_ns)
+                if not state and seen in (lib.FARM_SYN_HERE, lib.FARM_ELSEWHERE):
+                    continue  # This may be about a SYN that came after the connections were listed.
+                if seen == lib.FARM_ELSEWHERE and (ends in known or ends in half_open):
                     dead.append(ends)
                     continue
                 value = {"seen_ns": now_ns, "place": group * BUCKETS + bucket, "here": state}
+                if seen == lib.FARM_SYN_ELSEWHERE or (seen == lib.FARM_SYN_HERE and ends in half_open):
+                    value |= {"here": seen, "syn": syn}  # The client's next segment decides.
                 if lib.bpf_map_update_elem(pinned.fd, key, ffi.new("struct farm_session *", value), 0) < 0:
                     raise kernel_error("connections that NAT passes on", ffi.errno, "cannot be noted")
     return dead
 
 
-def _began_elsewhere(fd: int, key: object, now_ns: int) -> bool:
+def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
+    """Where the filter takes a connection to be (`enum farm_whereabouts`), and the number of its last SYN."""
     known = ffi.new("struct farm_session *")
     is_known = lib.bpf_map_lookup_elem(fd, key, known) == 0 and now_ns - known.seen_ns < _LASTS_NS
-    return is_known and bool(known.here == lib.FARM_ELSEWHERE)
+    return (known.here, known.syn) if is_known else (0, 0)
 
 
 def _key(ends: Ends) -> object:

@@ -28,6 +28,10 @@ _ORIGINAL, _REPLY = 1, 2
 """CTA_TUPLE_ORIG, CTA_TUPLE_REPLY."""
 _STATE, _TCP_STATE, _OPEN = 4, 1, frozenset((b"\2", b"\3", b"\4", b"\5", b"\6"))
 """CTA_PROTOINFO, in it CTA_PROTOINFO_TCP_STATE, and its values from the first answer until both sides have closed."""
+_HALF_OPEN = b"\2"
+_STATUS, _STATUS_MASK, _DST_NAT = 3, 26, (1 << 5).to_bytes(4, "big")
+"""CTA_STATUS, CTA_STATUS_MASK, IPS_DST_NAT."""
+_IPVS_TRACKS = Path("/proc/sys/net/ipv4/vs/conntrack")
 _ADDRESSES, _TRANSPORT = 1, 2
 """CTA_TUPLE_IP, CTA_TUPLE_PROTO."""
 _FROM, _TO = (1, 3), (2, 4)
@@ -40,13 +44,14 @@ _WITHOUT = {errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.ENOENT}
 _Fields = dict[int, bytes]
 
 
-def passed_on(vips: Collection[Address]) -> list[ClientConnection]:
-    """Every open connection to one of `vips` that NAT passes on in this network namespace. Raises KernelError."""
+def passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
+    """Every open connection to one of `vips` that NAT passes on in this network namespace, and whether it is only
+    half-open. Raises KernelError."""
     try:
-        return list(_read({vip.packed for vip in vips}))
+        return dict(_read({vip.packed for vip in vips}))
     except OSError as error:
         if error.errno in _WITHOUT:
-            return []
+            return {}
         what = "connections that NAT passes on"
         raise KernelError(what, f"they cannot be listed: {reason(error)}", "See `conntrack -L`") from error
 
@@ -71,7 +76,7 @@ def _attribute(kind: int, value: bytes) -> bytes:
 def ipvs_untracked() -> bool:
     """Whether IPVS has services here whose connections `passed_on` cannot see."""
     try:
-        tracked = Path("/proc/sys/net/ipv4/vs/conntrack").read_text().strip()
+        tracked = _IPVS_TRACKS.read_text().strip()
         services = Path("/proc/net/ip_vs").read_text()
         # The setting alone tracks nothing. Once a rule asks for tracking, even the farm's heartbeats have entries.
         entries = Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text().strip()
@@ -80,27 +85,42 @@ def ipvs_untracked() -> bool:
     return "0" in (tracked, entries) and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
 
 
-def _read(vips: set[bytes]) -> Iterator[ClientConnection]:
-    for data, start, end in dump(_NETLINK_NETFILTER, _GET, bytes(_NFGENMSG_BYTES)):
+def _question() -> bytes:
+    """Asks only for entries whose destination NAT has changed: a flood can fill the table with others.
+
+    A kernel that does not know the mask sends all entries. IPVS does not mark its entries, so then we ask for all.
+    """
+    everything = bytes(_NFGENMSG_BYTES)
+    if _IPVS_TRACKS.exists() and _IPVS_TRACKS.read_text().strip() != "0":
+        return everything
+    return everything + _attribute(_STATUS, _DST_NAT) + _attribute(_STATUS_MASK, _DST_NAT)
+
+
+def _read(vips: set[bytes]) -> Iterator[tuple[ClientConnection, bool]]:
+    tcp = _attribute(_NUMBER, _TCP)
+    for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
+        if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
+            continue  # Searching takes a fraction of the time that parsing does.
         places = {kind: (begin, until) for kind, begin, until in attributes(data, start + _NFGENMSG_BYTES, end)}
         if _ORIGINAL not in places or _REPLY not in places:
             continue
         asked, ports = _tuple(data, *places[_ORIGINAL])
         vip = _first(asked, _TO)
-        if vip not in vips or ports.get(_NUMBER) != _TCP or not _is_open(data, places):
+        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(data, places)) not in _OPEN:
             continue
         answering, its_ports = _tuple(data, *places[_REPLY])
         if (_first(answering, _FROM), its_ports[_FROM_PORT]) != (vip, ports[_TO_PORT]):
             client_port, port = (int.from_bytes(ports[one], "big") for one in (_FROM_PORT, _TO_PORT))
-            yield ClientConnection(ip_address(_first(asked, _FROM)), client_port, ip_address(vip), port)
+            client = ip_address(_first(asked, _FROM))
+            yield ClientConnection(client, client_port, ip_address(vip), port), state == _HALF_OPEN
 
 
-def _is_open(data: bytes, places: dict[int, tuple[int, int]]) -> bool:
-    """Whether the entry's connection is still open: entries outlive their connections by minutes."""
+def _state(data: bytes, places: dict[int, tuple[int, int]]) -> bytes | None:
+    """The TCP state of an entry: entries outlive their connections by minutes."""
     if _STATE not in places:
-        return False
+        return None
     tcp = next((begin, until) for _, begin, until in attributes(data, *places[_STATE]))
-    return _fields(data, *tcp).get(_TCP_STATE) in _OPEN
+    return _fields(data, *tcp).get(_TCP_STATE)
 
 
 def _tuple(data: bytes, start: int, end: int) -> tuple[_Fields, _Fields]:

@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
+from scapy.layers.inet import IP, TCP
 
+from farmd.config.farmconfig import HEALTH_PORT
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
@@ -123,6 +125,22 @@ def test_connections_are_counted_while_no_client_moves(farm: Farm) -> None:
     farm.wait("it has ended", lambda: farm.connections("node2")["node1"] == 0, seconds=30)
 
 
+def test_the_health_url_counts_a_port_that_only_nat_serves(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    more = f'[[rule]]\nname = "nat"\nvip = "{VIP}"\nprotocol = "tcp"\nport = 8081\n'
+    for name in NODES:
+        node = farm.lab.plan.host(name)
+        netns.nft(node.namespace, REDIRECT.replace(f"dport {PORT_BY_ADDRESS}", "dport 8081").replace(":9080", ":80"))
+        file = farm.lab.plan.home(node) / "farm.toml"
+        file.write_text(f'{file.read_text()}\n{more}\n[health]\nlisten = "0.0.0.0:{HEALTH_PORT}"\n')
+        farm.lab.api(name).reload()
+    ask = ["curl", "-s", f"http://127.0.0.1:{HEALTH_PORT}/health/rule/nat"]
+    farm.wait("it is healthy", lambda: "takes new clients" in farm.lab.exec("node1", ask).stdout)
+    for name in NODES:
+        netns.nft(farm.lab.plan.host(name).namespace, "delete table ip web")
+    farm.wait("it is not", lambda: "nothing on node1 listens" in farm.lab.exec("node1", ask).stdout)
+
+
 def test_a_drain_keeps_and_counts_connections_to_a_container(containers: Farm) -> None:
     farm = containers
     old, new, *_ = clients_of(farm, "node1")
@@ -162,6 +180,28 @@ def test_who_lost_its_power_may_connect_again_from_the_same_port(farm: Farm) -> 
         assert answers(second)
         farm.wait("the first one is over", lambda: farm.connections("node2")["node1"] == 0, seconds=10)
         assert answers(second)
+
+
+def test_a_forged_syn_ends_no_connection(farm: Farm) -> None:
+    address, *others = clients_of(farm, "node1")
+
+    def forge() -> None:
+        with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+            syn = IP(src=address, dst=str(VIP)) / TCP(sport=PORT, dport=PORT_BY_ADDRESS, flags="S", seq=7)
+            raw.sendto(bytes(syn), (str(VIP), 0))
+
+    with connect(farm, address) as connection, ExitStack() as stack:
+        assert answers(connection)
+        drain(farm, "node1")
+        for other in others:  # The new owners learn from these that NAT serves the port.
+            assert answers(stack.enter_context(connect(farm, other)))
+        farm.wait("all are counted", lambda: sum(farm.connections("node2").values()) == 1 + len(others))
+        for _ in range(3):
+            assert answers(connection)
+            netns.in_namespace(farm.lab.plan.host("client1").namespace, forge)
+            time.sleep(0.7)
+        assert answers(connection)
+        assert farm.connections("node2")["node1"] == 1
 
 
 def test_a_node_that_was_given_up_does_not_meddle_with_its_former_clients(farm: Farm) -> None:

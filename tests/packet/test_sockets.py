@@ -280,6 +280,43 @@ def test_a_client_that_begins_anew_at_the_owner_has_no_connection_here(rig: Rig,
     check(rig, version, segment(version, 43011, "A"), **AWAY)
 
 
+def ends_of(rig: Rig, version: int, cport: int) -> Ends:
+    vip = rig.config.vips.index(ip_address(VIP[version])) + 1
+    return Ends(ip_address(CLIENT[version]), cport, vip, PORTS[version])
+
+
+@pytest.mark.parametrize("is_forged", [True, False])
+def test_the_segment_after_a_syn_tells_a_holder_whether_its_connection_lives(
+    rig: Rig, version: int, is_forged: bool
+) -> None:
+    ends = ends_of(rig, version, cport := 43021 + is_forged)
+    one = {ends: (0, 77)}
+    now_ns = begin_at_the_owner(rig, version, ends, one)
+    assert note(rig.pin_dir, one, {}, now_ns, known=one) == []
+    assert (0, 77) in sessions_since(rig.pin_dir, now_ns)
+    for seq in (10**9, 2) if is_forged else (2, 10**9):  # Only the first one decides.
+        check(rig, version, segment(version, cport, "A", seq=seq), **(HERE if is_forged else AWAY))
+    assert note(rig.pin_dir, one, {}, now_ns, known=one) == ([] if is_forged else [ends])
+
+
+@pytest.mark.parametrize("is_forged", [True, False])
+def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
+    rig: Rig, version: int, is_forged: bool
+) -> None:
+    """If our stack saw segments of a connection that lives at a holder, it would reset it."""
+    ends = ends_of(rig, version, cport := 43031 + is_forged)
+    one, now_ns = {ends: (0, 77)}, time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    note(rig.pin_dir, {ends._replace(client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
+    rig.state("own+fresh")
+    syn = segment(version, cport, "S", seq=2**32 - 1)
+    expect(rig.judge(syn), syn, "accept-fresh-new", RULE[version])
+    note(rig.pin_dir, {}, one, now_ns)  # An earlier one has ended.
+    assert note(rig.pin_dir, one, {}, now_ns, half_open=one) == []
+    for seq in (10**9, 0) if is_forged else (0, 10**9):
+        check(rig, version, segment(version, cport, "A", seq=seq), **(AWAY if is_forged else HERE))
+    assert note(rig.pin_dir, one, {}, now_ns, half_open=one) == ([ends] if is_forged else [])
+
+
 def test_who_is_served_here_after_all_is_kept(rig: Rig, version: int) -> None:
     """The owner died before it answered, and our stack got the SYN from the engine."""
     ends = Ends(ip_address(CLIENT[version]), 43013, rig.config.vips.index(ip_address(VIP[version])) + 1, PORTS[version])

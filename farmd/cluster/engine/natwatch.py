@@ -53,7 +53,7 @@ class NatWatch:
         """Group and bucket of each connection, while no bucket is in transition. Raises KernelError."""
         began = monotonic()
         if began >= self._next_count_s:
-            self._counted = list(self._find().values())
+            self._counted = list(self._find()[0].values())
             self._next_count_s = began + _COUNT_REST * (monotonic() - began)
         return self._counted
 
@@ -63,26 +63,29 @@ class NatWatch:
         if ballot == self._ballot and began < self._next_s:
             return
         self._next_count_s = 0.0
-        found = self._find()
-        for ends, (group, _) in found.items():
-            self._ports[ends._replace(client=ANYBODY, client_port=0)] = group, 0
+        found, half_open = self._find()
         found |= self._ports
         ended = {ends: place for ends, place in self._known.items() if ends not in found}
         if found or ended:
-            for ends in note(self._config.pin_dir, found, ended, now_ns, self._known):
+            for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
                 forget(ClientConnection(ends.client, ends.client_port, self._config.vips[ends.vip - 1], ends.port))
         self._known, self._ballot = found, ballot
         took = monotonic() - began
         self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
 
-    def _find(self) -> dict[Ends, tuple[int, int]]:
+    def _find(self) -> tuple[dict[Ends, tuple[int, int]], set[Ends]]:
+        """Group and bucket of each connection, and the half-open connections among them."""
         found: dict[Ends, tuple[int, int]] = {}
-        for one in passed_on(self._config.vips):
+        half_open = set()
+        for one, is_half_open in passed_on(self._config.vips).items():
             rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
             if rule is not None:
                 ends = Ends(one.client, one.client_port, self._config.vips.index(one.vip) + 1, one.vip_port)
                 found[ends] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
-        return found
+                self._ports[ends._replace(client=ANYBODY, client_port=0)] = rule.group, 0
+                if is_half_open:
+                    half_open.add(ends)
+        return found, half_open
 
 
 def watch_for_ever(config: FarmConfig) -> None:
