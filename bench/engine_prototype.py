@@ -80,7 +80,7 @@ TRIMMED: tuple[Edit, ...] = (
         "each_named(target->run.options, listing->folder->path, fd, find_extra,",
     ),
     # The log names a file again that changes meanwhile, so the engine need not list it again.
-    ("target.c", "target->round < ROUNDS", "target->round < 1"),
+    ("target.c", "target->sweep < MOST_SWEEPS", "target->sweep < 1"),
 )
 """The same without the work that the log makes needless."""
 

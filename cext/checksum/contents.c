@@ -15,20 +15,20 @@
 // job_begin() lifts this limit for a file with little data.
 #define ZEROS_MAX (256ull << 20)
 
-// A key for `equal_files`. It means: when `round` begins, the target's `inode` has the contents of this `version` of
+// A key for `equal_files`. It means: when `sweep` begins, the target's `inode` has the contents of this `version` of
 // the source's file.
-static struct digest equal_key(const struct target *target, uint64_t version, uint64_t inode, unsigned int round)
+static struct digest equal_key(const struct target *target, uint64_t version, uint64_t inode, unsigned int sweep)
 {
-	uint64_t words[3] = {version, inode, round};
+	uint64_t words[3] = {version, inode, sweep};
 
 	return digest_of(&target->run.secret, words, sizeof(words));
 }
 
-// If another file of the directory changes meanwhile, the next round lists the directory again. This lets that round
+// If another file of the directory changes meanwhile, the next sweep lists the directory again. This lets that sweep
 // skip this file. If the allocation fails, the file is compared again.
 static void note_equal(struct target *target, uint64_t version, uint64_t inode)
 {
-	hashset_add(&target->equal_files, equal_key(target, version, inode, target->round + 1));
+	hashset_add(&target->equal_files, equal_key(target, version, inode, target->sweep + 1));
 }
 
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
@@ -44,7 +44,7 @@ int job_begin(struct target *target, struct listing *listing, const struct entry
 		return 0;
 	}
 	if (!is_new && !meta_differs && wanted->links < 2 &&
-	    hashset_has(&target->equal_files, equal_key(target, wanted->version, mine->local.inode, target->round))) {
+	    hashset_has(&target->equal_files, equal_key(target, wanted->version, mine->local.inode, target->sweep))) {
 		note_equal(target, wanted->version, mine->local.inode);
 		return 0;
 	}

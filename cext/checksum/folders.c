@@ -102,14 +102,14 @@ void scan_for_memo(struct target *target, const struct folder *folder)
 		free(job);
 }
 
-static int is_last_round(const struct target *target)
+static int is_last_sweep(const struct target *target)
 {
-	return target->round + 1 >= ROUNDS;
+	return target->sweep + 1 >= MOST_SWEEPS;
 }
 
 static int list_again(struct target *target, const struct folder *folder, const char *name)
 {
-	if (is_last_round(target)) {
+	if (is_last_sweep(target)) {
 		run_report(&target->run, CHECKSUM_CHANGING, 0, folder->path, name);
 		return 0;
 	}
@@ -127,7 +127,7 @@ int file_again(struct target *target, const struct file_job *job)
 {
 	job->folder->has_busy = 1;
 	if (job->fd < 0 ||
-	    (is_last_round(target) && hashset_add(&target->busy_files, inode_key(&target->run, job->inode)) < 0))
+	    (is_last_sweep(target) && hashset_add(&target->busy_files, inode_key(&target->run, job->inode)) < 0))
 		job->folder->may_differ = 1;
 	return list_again(target, job->folder, job->name);
 }
@@ -157,7 +157,7 @@ void folder_done(struct target *target, struct folder *folder)
 	if (target->writes && !folder->may_differ && !run_failed(run) && target->memo.fd >= 0) {
 		if (!folder->has_busy)
 			scan_for_memo(target, folder);
-		else if (is_last_round(target))
+		else if (is_last_sweep(target))
 			note_calm_files(target, folder);
 	}
 	COUNT(run, dirs_done, 1);

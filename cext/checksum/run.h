@@ -12,14 +12,14 @@
 #include "../scoped.h"
 #include "../steady.h"
 
-#define FRAME_MAX  (1u << 20) // payload of a frame
-#define SEGMENT	   (8u << 20) // bytes of a file that one request compares
-#define SMALL_FILE (1u << 20) // contents up to this size are part of the directory's digest
-#define WINDOW	   32u	      // most requests under way
-#define PATH_BYTES 32768u     // the longest path below the directory, its 0 included
-#define LINK_BYTES 4096u      // the longest text of a symbolic link, its 0 included
-#define NAME_BYTES 256u
-#define ROUNDS	   3 // most listings of a directory that keeps changing
+#define FRAME_MAX   (1u << 20) // payload of a frame
+#define SEGMENT	    (8u << 20) // bytes of a file that one request compares
+#define SMALL_FILE  (1u << 20) // contents up to this size are part of the directory's digest
+#define WINDOW	    32u	       // most requests under way
+#define PATH_BYTES  32768u     // the longest path below the directory, its 0 included
+#define LINK_BYTES  4096u      // the longest text of a symbolic link, its 0 included
+#define NAME_BYTES  256u
+#define MOST_SWEEPS 3 // most listings of a directory that keeps changing
 
 // Nothing passes while `allowed_bytes` is negative. Guarded by the run's lock.
 struct rate_limiter {

@@ -286,7 +286,7 @@ static int reconcile_folders(struct target *target)
 	// Files that this run writes have a ctime after the run began. They may go into the memo anyway, because
 	// make_durable() waits for SLACK_NS at the end.
 	target->memo.before_ns = INT64_MAX;
-	for (target->round = 0; target->round < ROUNDS; target->round++) {
+	for (target->sweep = 0; target->sweep < MOST_SWEEPS; target->sweep++) {
 		do {
 			if (ask_more(target) || (target->slots_in_use && take_frame(target)))
 				return -1;
@@ -294,7 +294,7 @@ static int reconcile_folders(struct target *target)
 		todo_free(&target->todo);
 		target->todo = target->again;
 		memset(&target->again, 0, sizeof(target->again));
-		// The next round may write other contents into a directory that still waits for scan_for_memo().
+		// The next sweep may write other contents into a directory that still waits for scan_for_memo().
 		pool_wait(&target->scanners);
 	}
 	return 0;

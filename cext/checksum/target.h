@@ -83,11 +83,11 @@ struct target {
 	struct pool scanners, hashers;
 	struct scratch scratch;	    // of the thread that talks to the source
 	pthread_mutex_t lock;	    // guards `todo` while the scanners compare directories
-	struct todo todo, again;    // to be listed in this round; in the next round
-	unsigned int round;	    // 0, then one more each time `again` becomes `todo`; not a round of a resync
+	struct todo todo, again;    // to be listed in this sweep; in the next sweep
+	unsigned int sweep;	    // each sweep lists all of `todo`; then `again` becomes `todo`
 	struct hashset made;	    // directories that this run made; their metadata are not reported
-	struct hashset busy_files;  // inode_key() of files whose contents changed in the final round
-	struct hashset equal_files; // equal_key() of large files that the next round need not compare
+	struct hashset busy_files;  // inode_key() of files whose contents changed in the final sweep
+	struct hashset equal_files; // equal_key() of large files that the next sweep need not compare
 	// One table for each directory of a mirror of several (a *part*: ../parts.h), because two file systems may use
 	// the same inode number.
 	struct links links[1 + PARTS_MAX];
@@ -115,7 +115,7 @@ struct scan_job {
 int todo_add(struct todo *todo, const char *folder);
 void todo_free(struct todo *todo);
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
-// Queues a directory to be listed in this round. -1: the run has failed.
+// Queues a directory to be listed in this sweep. -1: the run has failed.
 int must_list(struct target *target, const char *folder);
 // Call this before each change. The first call empties the file `before_path` (api.h). 0, or -1 and errno.
 int before_change(struct target *target);
@@ -125,7 +125,7 @@ int target_set_meta(struct target *target, int fd, const struct meta *meta, cons
 struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const struct folder *folder);
-// The directory changed meanwhile: lists it again in the next round, or reports it after the last.
+// The directory changed meanwhile: lists it again in the next sweep, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
 // The same if only the contents of this file changed.
 int file_again(struct target *target, const struct file_job *job);

@@ -66,7 +66,8 @@ class FormerMirrors:
     async def _unstopped(self, name: str) -> list[str]:
         """The services of a module that nobody has stopped, if this server was the one that ran it."""
         was = memory.load(self._folder / name)
-        if not (was.wanted or was.trouble):  # An application that failed as a module may have run well before.
+        # `trouble`: farmd, not a person, stopped the module. Its application may have run well before it became one.
+        if not (was.wanted or was.trouble):
             return []
         status = await self._mirrors.status(name)
         if status["role"] == "silent":
@@ -94,7 +95,7 @@ class FormerMirrors:
                 # A database may need longer to write its data out. `systemd.start` below waits until it has stopped.
                 with suppress(TimedOut):
                     await systemd.stop(unit, _STOP_S)
-            # Before the mirror goes: after that, a farmd that restarts finds nothing left to do.
+            # Take the units' settings back first: a farmd that restarts finds this module only by its mirror.
             for unit in self._units(name):
                 await systemd.end_override(unit)
             if not await self._mirrors.drop(name):

@@ -17,7 +17,7 @@ from farmd.modules.outside import TellWhy
 
 _AGAIN_S = 2.0
 """Seconds between two attempts."""
-_STARTS = Obstacle("its mirror starts")
+_STARTS = Obstacle("its mirror is still starting")
 _FAILS = "its mirror does not start"
 """Headlines, tables and stories repeat this. So the reason, which may be long, stands only in the next step."""
 

@@ -161,10 +161,10 @@ class AgentCalls:
             raise silence
         await agent.primary.keep_covered()
         await self._wait_for_peer_or_its_loss()
-        is_led = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
+        peer_is_primary = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
         if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
-            await asyncio.to_thread(refuse_read_only, agent.config, agent.folder, is_led=is_led)
-        if order.accept is Accept.NOTHING and agent.core.record.consistent and not is_led:
+            await asyncio.to_thread(refuse_read_only, agent.config, agent.folder, peer_is_primary=peer_is_primary)
+        if order.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
             agent.failover.refuse_promotion()
         is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
         if agent.config.image_bytes and is_first:

@@ -84,10 +84,10 @@ class RecordFile:
         os.close(self._fd)
 
 
-def refuse_read_only(config: MirrorConfig, folder: Path, *, is_led: bool = False) -> None:
+def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: bool = False) -> None:
     """Raise Refused if the file system of a replicated directory takes no changes, as ext4 does after an error.
 
-    `is_led`: the peer is connected, and is primary.
+    `peer_is_primary`: the peer is connected, and is primary.
     """
     for each in config.directories:
         place = backing(folder, each)
@@ -99,7 +99,7 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, is_led: bool = False
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
             mend = why_unreachable(config, folder) or _how_to_remount(place)  # as the status says
             mend = mend[0].upper() + mend[1:]
-            if is_led:
+            if peer_is_primary:
                 raise Refused("promote", f"node {config.other} is primary", mend) from error
             raise Refused(each.path, cause, f"{mend}. Or promote the other node, unless it is primary") from error
 

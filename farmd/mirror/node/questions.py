@@ -57,7 +57,8 @@ class ArbiterQuestions:
         if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
             return None
         cause = f"nobody knows whose data are newest until the arbiter answers: {self._error.cause}"
-        return TimedOut("promote", cause, f"{self._error.next_step}. This node is primary as soon as it answers")
+        then = "When the arbiter answers, this node becomes primary, unless the arbiter denies that"
+        return TimedOut("promote", cause, f"{self._error.next_step}. {then}")
 
     def end_delay(self) -> None:
         """Let a claim to go on alone be sent at once again: see `_delay_claim`."""

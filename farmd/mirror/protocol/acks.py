@@ -30,4 +30,7 @@ class AckGate(StrEnum):
     PEER = "peer"
     """The node acknowledges only together with the peer. Without a connection no change returns, in any mode."""
     ALONE = "alone"
-    """The node needs no peer: the arbiter granted its generation, so the peer's older copy cannot be promoted."""
+    """The node needs no peer: the arbiter has granted its generation.
+
+    A shared arbiter then denies the peer's promotion without `--accept stale`.
+    """

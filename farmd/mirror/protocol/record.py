@@ -53,10 +53,10 @@ class MirrorRecord:
     claim: Claim | None = None
     """The open claim: see `claims`."""
     bases: frozenset[Generation] = frozenset()
-    """See rule 9 in `core`."""
+    """The generations from which a peer can be resynced by the activity log (rule 9 in `core`)."""
     history: History = ()
     tally: int = 0
-    """See rule 10 in `core`."""
+    """Rises before the activity log forgets changes, and so shows a restored node (rule 10 in `core`)."""
 
     @property
     def is_blank(self) -> bool:
