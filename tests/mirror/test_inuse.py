@@ -13,7 +13,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import covers, inuse
 from farmd.mirror.datapath.directories import POINT
 from farmd.mirror.datapath.kernelmounts import mounted_in, top, unmount_all
 from tests.mirror.nodes import TwoNodes, begin, equal
@@ -207,3 +207,8 @@ def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tu
             one.ctl("promote")
             (place / "rows").write_text(how)
             one.wait_in_sync()
+
+
+def test_a_program_cannot_send_control_characters_to_roots_terminal_by_its_name(tmp_path: Path) -> None:
+    (tmp_path / "comm").write_text("a\x1b[2J\nb\n")
+    assert inuse._name(tmp_path).startswith("a?[2J?b (pid ")

@@ -92,7 +92,8 @@ def _own_processes() -> set[Path]:
 
 
 def _name(process: Path) -> str:
-    return f"{(process / 'comm').read_text(errors='replace').strip()} (pid {process.name})"
+    name = (process / "comm").read_text(errors="replace").strip()  # Any user chooses it, and root's terminal shows it.
+    return f"{''.join(each if each.isprintable() else '?' for each in name)} (pid {process.name})"
 
 
 def _programs(processes: list[Path], counts: Callable[[Path], bool]) -> list[str]:
