@@ -137,14 +137,19 @@ def start(session: Session, name: NameArgument) -> None:
 def cover(
     session: Session,
     state: Annotated[Path, typer.Option("--state", help="Folder of this server's mirrors")] = _MIRRORS,
+    at_boot: Annotated[bool, typer.Option("--at-boot", help="No service has started since the server booted")] = False,
 ) -> None:
     """Hide the directories of all mirrors, so that nobody writes.
 
     farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
     would be on this server only. When this node is primary, the mirror is mounted above the cover.
-    """
-    from farmd.mirror.datapath.directories import cover_all
 
+    If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only for
+    mirrors that you had stopped.
+    """
+    from farmd.mirror.datapath.directories import cover_all, note_unwatched
+
+    note_unwatched(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))

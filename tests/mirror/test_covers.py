@@ -12,8 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from farmd.config import mirrorfile
 from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
+from farmd.mirror.datapath.directories import cover_all, note_unwatched
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
@@ -151,6 +155,39 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
         one.ctl("promote")
         equal(nodes)
         assert (nodes.two.data / "table").exists()
+
+
+@pytest.mark.parametrize(("how", "plan"), [("by hand", "compare"), ("stopped", "compare"), ("running", "log")])
+def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str, plan: str) -> None:
+    """Only the boot of a server whose mirror was running needs no comparison."""
+    with TwoNodes("mcb") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        equal(nodes)
+        two.ctl("stop")
+        two.uncover()
+        if plan == "compare":
+            (two.places["data"] / "stray").write_text("by a program that has ended")
+        with pytest.MonkeyPatch.context() as patch:
+            if how != "stopped":  # A real file WANTED would make farmd start the mirror now.
+                patch.setattr(mirrorfile, "WANTED", FILE)
+            note_unwatched(two.state, at_boot=how != "by hand")
+        assert [error for _, error in cover_all(two.state)] == [None]
+        two.ctl("start")
+        equal(nodes)
+        assert one.status()["last_resync"]["plan"] == plan
+
+
+def test_the_command_that_covers_notes_a_missing_cover() -> None:
+    with TwoNodes("mcn") as nodes:
+        begin(nodes)
+        nodes.one.ctl("stop")
+        flag = FlagFile(nodes.one.state / "m" / MUST_COMPARE_ALL)
+        _cover(nodes.one)
+        assert not flag.is_set
+        nodes.one.uncover()
+        _cover(nodes.one)
+        assert flag.is_set
 
 
 def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path) -> None:

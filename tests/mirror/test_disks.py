@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import WANTED
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
-from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin
 from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK

@@ -25,6 +25,16 @@ UNTRUSTED = "receiver/untrusted"
 The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
 from the disk and made it equal.
 """
+MUST_COMPARE_ALL = "repairing"
+"""While this flag is set, the next resync must compare everything.
+
+`directories.note_unwatched` sets it, and so does the agent in four cases:
+
+- during a repair, because no log names half-repaired files;
+- at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;
+- while it waits for the data path to write "everything" into the journal;
+- in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
+"""
 VERIFIED = "verified"
 """This flag is set while the last verify has a finding. Its detail is the finding (`farmd.mirror.node.lastverify`)."""
 _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"

@@ -18,7 +18,9 @@ from farmd.base.handles import scoped
 from farmd.config import mirrorfile
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath import beneath, covers
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
+from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import abort, layers, remove_dead, top
 
 POINT = "mount"
@@ -49,6 +51,23 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
         os.close(fd)
         raise NotFound(f"mirror {path.parent.name}", "it was removed", "See `farmctl mirror create`")
     return fd
+
+
+def note_unwatched(state: Path, *, at_boot: bool) -> None:
+    """Before covering: let each mirror in `state` compare everything if programs could have written to its copy.
+
+    Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
+    covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
+    At boot no directory has a cover yet. Then only the mirrors that were stopped count: no agent has watched them.
+    """
+    for record in state.glob("*/record"):
+        folder = record.parent
+        if at_boot and (folder / mirrorfile.WANTED).exists():
+            continue
+        with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
+            found = read_record(record)
+            if not (found and found.is_blank) and covers.uncovered(mirrorfile.load_or_recall(folder)):
+                FlagFile(folder / MUST_COMPARE_ALL).set()
 
 
 def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:

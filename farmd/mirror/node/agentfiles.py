@@ -10,12 +10,11 @@ from farmd.base.clock import boot_ns
 from farmd.config.mirrorfile import MirrorConfig, remember
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
-from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFIED
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED, VERIFIED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.node import disk
-from farmd.mirror.node.nodejournal import MUST_COMPARE_ALL
 from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.nodes import NodeId

@@ -21,23 +21,13 @@ from farmd.mirror.activitylog.inodepaths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
-from farmd.mirror.datapath.copystate import UNTRUSTED
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.logresync import differences_by_path
 
 FILE = "journal"
-MUST_COMPARE_ALL = "repairing"
-"""While this flag is set, the next resync must compare everything.
-
-The agent sets it in four cases:
-
-- during a repair, because no log names half-repaired files;
-- at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;
-- while it waits for the data path to write "everything" into the journal;
-- in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
-"""
 
 
 class NodeJournal:
