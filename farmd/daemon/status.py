@@ -302,7 +302,8 @@ def _two_votes(config: FarmConfig) -> ProblemData:
     return ProblemData(
         severity="warning",
         text="the two servers have no third vote: if one server fails, the other server stops serving, too",
-        next_step="Choose a store for that with `farmctl third-vote`, or let a third server join",
+        next_step="Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
+        '`profile = "available"` in farm.toml, at the risk that both serve when they lose each other',
         order="third-vote",
     )
 

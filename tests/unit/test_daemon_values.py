@@ -285,6 +285,7 @@ def test_two_servers_are_told_what_happens_when_one_fails() -> None:
         return str(farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"])
 
     assert "the other server stops serving, too" in texts(two)
+    assert '`gateway` and `profile = "available"`' in texts(two)
     assert "stops serving" not in texts(replace(two, third_vote="file:/shared"))
     assert "stops serving" not in texts(farms.config())
 
