@@ -92,7 +92,8 @@ def status(
     reasons = unhealthy(answer.data)
     if reasons and (wait or check):
         waited = f" after {duration(wait_duration)}" if wait else ""
-        raise Unhealthy(f"farm {answer.data['farm']}", f"not healthy{waited}: {'; '.join(reasons)}", _next_step(answer))
+        step = _next_step(answer.data, reasons[0])
+        raise Unhealthy(f"farm {answer.data['farm']}", f"not healthy{waited}: {'; '.join(reasons)}", step)
 
 
 @verb(any_node=True, name="list")
@@ -409,6 +410,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmSta
         time.sleep(_POLL_S)
 
 
-def _next_step(answer: Answer[FarmStatus]) -> str:
-    problems = answer.data["problems"]
+def _next_step(status: FarmStatus, reason: str) -> str:
+    """The step of the problem that says `reason`. Without such a problem, errors come before warnings."""
+    problems = sorted(status["problems"], key=lambda one: (reason not in one["text"], one["severity"] != "error"))
     return problems[0]["next_step"] if problems else "See `farmctl events` for what happened"

@@ -247,6 +247,20 @@ def test_check_exits_3_and_still_shows(farm: Served) -> None:
     assert result.stderr == "farmctl: farm web: not healthy: node3 is failed. Look at it.\n"
 
 
+@pytest.mark.parametrize(
+    ("other", "own"), [("warning", "node3 is failed"), ("error", "node3 is failed"), ("warning", "x")]
+)
+def test_check_gives_the_step_that_belongs_to_its_reason(
+    farm: Served, capsys: pytest.CaptureFixture[str], other: str, own: str
+) -> None:
+    farm.backend.current["members"][2]["state"] = "failed"
+    farm.backend.current["problems"].append({"severity": other, "text": "mirror db lags", "next_step": "See db"})
+    farm.backend.problem(own)
+
+    assert run(["--socket", str(farm.path), "status", "--check"]) == 3
+    assert capsys.readouterr().err.endswith("not healthy: node3 is failed. Look at it.\n")
+
+
 def test_wait_ends_when_the_last_node_is_there(
     farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
