@@ -215,7 +215,11 @@ def power(
     ],
     name: NameOption = "lab",
 ) -> None:
-    """Switch a server on or off, reboot it, or cut its power. For labs of `lab up --servers`."""
+    """Switch a server on or off, reboot it, or cut its power. For labs of `lab up --servers`.
+
+    A server that is off still answers pings, and refuses connections. To make it silent, run `link-down` first.
+    Then run `link-up` before you switch it on.
+    """
     _lab(name).power(host, change)
     _done(session, name, "power", f"{host}: {change}")
 
