@@ -202,7 +202,8 @@ def _load(arguments: argparse.Namespace) -> tuple[KeyedConfig, ClusterFiles | No
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
-                return *load_files(path), f"{error}. {edit}"
+                stop = "" if str(error).endswith((".", "?")) else "."
+                return *load_files(path), f"{error}{stop} {edit}"
         if newest is None:
             raise
     return newest, files, ""

@@ -218,6 +218,16 @@ def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_
     assert (len(newest.config.members), told) == (2, "")
 
 
+def test_the_event_after_a_typo_ends_its_question_with_one_mark(tmp_path: Path) -> None:
+    path = write_farm(tmp_path, peers=PEERS)
+    folder.note_used(KeyedConfig.load(path).config)
+    path.write_text(path.read_text().replace("[farm]\n", '[farm]\ngatewya = "192.0.2.1"\n'))
+
+    _, _, told = main._load(argparse.Namespace(config=path, as_ordered=False))
+
+    assert 'Did you mean "gateway"? farmd has restored' in told
+
+
 def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:
     path = write_farm(tmp_path, peers=PEERS)
     before = KeyedConfig.load(path)
