@@ -71,6 +71,8 @@ class KeptProcess:
         self._looking = asyncio.Lock()
         self._starting = asyncio.Lock()
         self._patience_s = _START_S
+        self._is_launching = False
+        """`start` waits for its new process. Any other caller of `_look` may see that process first."""
 
     async def run(self, is_wanted: Callable[[], bool]) -> None:
         """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
@@ -131,19 +133,26 @@ class KeptProcess:
             except FarmError as error:
                 cause = f"{NOT_STARTED}{error.subject}: {error.cause}"
                 raise FarmError(self._name, cause, error.next_step) from error
-            await self._launcher.start(self._program)
-            see_log = self._launcher.see_log(self._program)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._patience_s):
-                    while (line := await self._look("started")) is None:
-                        if (said := await self._launcher.last_words(self._program)) is not None:
-                            raise FarmError(self._name, f"{NOT_STARTED}{said}", see_log)
-                        await asyncio.sleep(_LOOK_S)
-                    self._patience_s = _START_S
-                    return line
-            # End the slow process, or it would come up later beside the next one.
-            await self._launcher.end(self._program)
-            waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
+            self._is_launching = True
+            try:
+                return await self._launch()
+            finally:
+                self._is_launching = False
+
+    async def _launch(self) -> Line:
+        await self._launcher.start(self._program)
+        see_log = self._launcher.see_log(self._program)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._patience_s):
+                while (line := await self._look()) is None:
+                    if (said := await self._launcher.last_words(self._program)) is not None:
+                        raise FarmError(self._name, f"{NOT_STARTED}{said}", see_log)
+                    await asyncio.sleep(_LOOK_S)
+                self._patience_s = _START_S
+                return line
+        # End the slow process, or it would come up later beside the next one.
+        await self._launcher.end(self._program)
+        waited_s, self._patience_s = self._patience_s, min(2 * self._patience_s, _LONGEST_START_S)
         raise TimedOut(self._name, f"it does not answer after {waited_s:g} s", see_log)
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
@@ -168,7 +177,7 @@ class KeptProcess:
                 return
             await asyncio.sleep(_LOOK_S)
 
-    async def _look(self, how: str = "found") -> Line | None:
+    async def _look(self) -> Line | None:
         """The line to the process, if one runs."""
         async with self._looking:
             if self._line is None or self._line.lost.is_set():
@@ -177,6 +186,7 @@ class KeptProcess:
                     tasks = self._line.listen(self._on_event), self._end_if_it_hangs(self._line)
                     self._tasks = [asyncio.create_task(task) for task in tasks]
                     self.trouble = ""
+                    how = "started" if self._is_launching else "found"
                     self._tell(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
             return self._line
 

@@ -95,3 +95,27 @@ def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: 
         return kind
 
     assert asyncio.run(first_word()) == ("lost" if end == "killed" else "failed")
+
+
+def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -> None:
+    told, path = list[str](), tmp_path / "socket"
+
+    async def story() -> None:
+        server = LineServer(path, AsyncMock(return_value={}))
+
+        async def launch(_: LastingProcess) -> None:
+            await server.start()
+            await process.ask("status", within_s=30)
+
+        launcher = AsyncMock(start=launch, see_log=str)
+        program = LastingProcess("", "", ())
+        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.append(kind), "")
+        line = await process.start()
+        line.close()
+        await line.lost.wait()
+        await process.ask("status", within_s=30)
+        process.hang_up()
+        await server.close()
+
+    asyncio.run(asyncio.wait_for(story(), 30))
+    assert told == ["started", "found"]
