@@ -16,7 +16,7 @@ from farmd.base.places import EVENTS_FILE
 from farmd.client import Client
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member
 from farmd.config.keyring import KeyRing
-from farmd.config.mirrorfile import FILE
+from farmd.config.mirrorfile import FILE, load
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
@@ -98,6 +98,17 @@ def mirrors(socket: Path) -> list[MirrorData]:
     modules = {module["name"] for module in status.get("modules", []) if module["wanted"]}
     found = status.get("mirrors", [])
     return [mirror for mirror in found if mirror["wanted"] or mirror["name"] in modules or "cover_trouble" in mirror]
+
+
+def mirror_mistake(state_dir: Path, name: str) -> ConfigError | None:
+    """What is wrong in a mirror's mirror.toml. None also if this user may not read the file."""
+    folder = state_dir / "mirrors" / name
+    try:
+        if os.access(folder / FILE, os.R_OK):
+            load(folder)
+    except ConfigError as error:
+        return error
+    return None
 
 
 def mirror_names(state_dir: Path) -> list[str]:

@@ -49,9 +49,12 @@ def bare() -> Iterator[Finding]:
 
 
 def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Finding]:
-    """One finding for each mirror that should run on this server, or that farmd is needed and does not answer."""
+    """Findings for each mirror that should run on this server, or that farmd is needed and does not answer."""
     try:
-        yield from map(farm.mirror, ask_farm.mirrors(server.api_socket))
+        for each in ask_farm.mirrors(server.api_socket):
+            yield farm.mirror(each)
+            if each["role"] != "stopped" and (mistake := ask_farm.mirror_mistake(server.state_dir, each["name"])):
+                yield farm.miswritten_mirror(each["name"], mistake)
     except FarmError as error:
         names = ask_farm.mirror_names(server.state_dir)
         if is_in_farm or names:

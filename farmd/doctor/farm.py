@@ -157,6 +157,11 @@ def unasked_mirror(name: str) -> Finding:
     return warn("mirror", f"mirror {name} was not checked: farmd does not answer", "Run the doctor again when it does")
 
 
+def miswritten_mirror(name: str, error: FarmError) -> Finding:
+    """A mirror runs on with a mistake in its mirror.toml, so nobody would notice before the next boot."""
+    return warn("mirror", f"mirror {name} would not start again: {error.subject}: {error.cause}", error.next_step)
+
+
 def mirror(status: MirrorData) -> Finding:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
     name, look = f"mirror {status['name']}", f"See `farmctl mirror status {status['name']}` on both nodes"

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.config.farmconfig import ServerConfig
+from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, save
 from farmd.daemon.eventlog import EventLog
 from farmd.doctor import ask_farm, examine
 
@@ -49,3 +50,16 @@ def test_a_farmd_that_is_needed_and_does_not_run_is_a_finding(
 
     for finding, begin in zip(found, expected, strict=True):
         assert f"{finding.level} {finding.text}".startswith(begin)
+
+
+def test_a_typo_in_the_file_of_a_running_mirror_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mirror = {"name": "db", "role": "primary", "wanted": True, "serving": True, "in_sync": True}
+    monkeypatch.setattr(ask_farm, "mirrors", lambda _: [mirror])
+    server, file = ServerConfig("node1", tmp_path / "api.sock", tmp_path), tmp_path / "mirrors/db" / FILE
+    save(file.parent, MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    assert len(list(examine.daemon_and_mirrors(server, is_in_farm=True))) == 1
+
+    file.write_text(file.read_text().replace("listen =", "listne ="))
+
+    _, found = examine.daemon_and_mirrors(server, is_in_farm=True)
+    assert f"{found.level} {found.text}".startswith(f"warn mirror db would not start again: {file}:")
