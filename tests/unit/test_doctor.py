@@ -267,6 +267,7 @@ def test_ipvs_must_track_its_connections(
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_text(content)
     monkeypatch.setattr(conntrack, "Path", lambda path: tmp_path / path.lstrip("/"))
+    monkeypatch.setattr(conntrack, "_IPVS_TRACKS", tmp_path / str(conntrack._IPVS_TRACKS).lstrip("/"))
 
     assert_finding(farm.nat(conntrack.ipvs_untracked()), level, "are kept" if level is OK else "IPVS does not track")
 
