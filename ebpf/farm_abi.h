@@ -222,7 +222,7 @@ struct farm_fragment {
 // connection that perhaps no node answers.
 struct farm_session_ends {
 	struct farm_address client;
-	__u16 vip; // its number in the table
+	__u16 vip; // its address, folded: see find_session()
 	__u16 client_port;
 	__u16 vip_port; // both as they lie in the packet
 	__u16 protocol;

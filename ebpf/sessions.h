@@ -133,10 +133,12 @@ static __always_inline int older_session_is_here(struct xdp_md *ctx, __u8 state)
 // Finds what was noted of a packet's session; NULL: nothing. Fills in `ends`.
 static __always_inline struct farm_session *find_session(const struct packet *p, struct farm_session_ends *ends)
 {
+	// Not the VIP's number in the table: that changes when somebody adds a VIP above it in farm.toml.
+	__u64 vip = p->vip_address.words[0] ^ p->vip_address.words[1];
 	struct farm_session *known;
 
 	ends->client = p->client;
-	ends->vip = p->vip;
+	ends->vip = vip ^ vip >> 16 ^ vip >> 32 ^ vip >> 48; // mirrored by _key() in farmd/filter/sessions.py
 	ends->client_port = p->client_port;
 	ends->vip_port = p->vip_port;
 	ends->protocol = p->protocol;

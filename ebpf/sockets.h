@@ -151,7 +151,7 @@ __noinline int farm_note_beginning(struct xdp_md *ctx, const struct packet *p, _
 
 	if (!p)
 		return 0;
-	port.vip = p->vip;
+	port.vip_address = p->vip_address;
 	port.vip_port = p->vip_port;
 	port.protocol = p->protocol;
 	c = cursor_at(ctx, p->transport_at);

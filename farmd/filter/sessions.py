@@ -5,8 +5,11 @@
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Container, Mapping
+from functools import reduce
 from ipaddress import IPv6Address
+from operator import xor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,11 +24,11 @@ _LASTS_NS = int(lib.FARM_SESSION_S) * 10**9
 
 
 class Ends(NamedTuple):
-    """Who talks to which VIP. `vip` is its number in the filter's table: from 1, in the order of farm.toml."""
+    """Who talks to which VIP."""
 
     client: Address
     client_port: int
-    vip: int
+    vip: Address
     port: int
 
 
@@ -86,9 +89,14 @@ def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
     return (known.here, known.syn) if is_known else (0, 0)
 
 
+def _wide(address: Address) -> bytes:
+    """The 16 bytes of `struct farm_address`."""
+    return address.packed if address.version == 6 else _MAPPED + address.packed
+
+
 def _key(ends: Ends) -> object:
-    key = ffi.new("struct farm_session_ends *", {"vip": ends.vip, "protocol": socket.IPPROTO_TCP})
-    packed = ends.client.packed
-    ffi.memmove(ffi.addressof(key, "client"), packed if len(packed) == 16 else _MAPPED + packed, 16)
+    folded = reduce(xor, struct.unpack("=8H", _wide(ends.vip)))  # as find_session() in ebpf/sessions.h does
+    key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": socket.IPPROTO_TCP})
+    ffi.memmove(ffi.addressof(key, "client"), _wide(ends.client), 16)
     key.client_port, key.vip_port = socket.htons(ends.client_port), socket.htons(ends.port)
     return key

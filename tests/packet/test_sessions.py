@@ -89,6 +89,18 @@ def test_a_move(rig: Rig, version: int, port: int, protocol: str) -> None:
     expect(rig.judge(older), older, "drop-fresh-unknown", rule)
 
 
+def test_a_session_stays_when_its_vip_gets_another_place_in_the_file(rig: Rig, version: int, port: int) -> None:
+    vport, first, later = PROTOCOLS["wireguard"]
+    begin, follow = (datagram(version, port, vport, payload) for payload in (first, later))
+    rig.state("own+fresh")
+    expect(rig.judge(begin), begin, "accept-fresh-new", RULE[vport, version])
+
+    shifted = replace(rig.config, vips=(farms.VIP4 + 1, *rig.config.vips), rules=(*RULES, *RULES_OF_SESSIONS))
+    rig.run(rig.filter.configure, shifted, KEY, [rig.facts])
+
+    expect(rig.judge(follow), follow, "accept-fresh-socket", RULE[vport, version])
+
+
 @pytest.mark.parametrize("state", ["held", "own+fresh"])
 def test_a_quic_handshake_ends_where_it_began(rig: Rig, version: int, port: int, state: str) -> None:
     """A client calls the server by a name of its own until it is answered. Its answers may look like a beginning."""
@@ -186,7 +198,7 @@ def test_a_connection_that_nat_passes_on_and_that_begins_in_transition_needs_nob
     ip = IP(src=CLIENT4, dst=VIP4) if version == 4 else IPv6(src=CLIENT6, dst=VIP6)
     head = Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip
     begins, follows = (bytes(head / TCP(sport=port, dport=80, flags=flags)) for flags in ("S", "A"))
-    rule, place = (1 if version == 4 else 2), {Ends(ANYBODY, 0, 1 if version == 4 else 2, 80): (0, 0)}
+    rule, place = (1 if version == 4 else 2), {Ends(ANYBODY, 0, farms.VIP4 if version == 4 else farms.VIP6, 80): (0, 0)}
     rig.state("own+fresh")
     expect(rig.judge(begins), begins, "accept-fresh-new", rule)
     expect(rig.judge(follows), follows, "drop-fresh-unknown", rule)

@@ -248,7 +248,7 @@ def test_the_node_that_made_a_cookie_takes_it_back(rig: Rig, version: int) -> No
 def test_what_nat_passes_on_is_known_by_being_told(rig: Rig, version: int, proxy: bool) -> None:
     now_ns, cport = time.clock_gettime_ns(time.CLOCK_BOOTTIME), 43001 + 2 * proxy
     client, vip = ip_address(CLIENT[version]), ip_address(VIP[version])
-    one = {Ends(client, cport, rig.config.vips.index(vip) + 1, PORTS[version]): (0, 77)}
+    one = {Ends(client, cport, vip, PORTS[version]): (0, 77)}
     with listener(rig, version) if proxy else nullcontext():
         check(rig, version, segment(version, cport, "A"), **AWAY)
         assert note(rig.pin_dir, one, {}, now_ns) == []
@@ -273,7 +273,7 @@ def begin_at_the_owner(rig: Rig, version: int, ends: Ends, here: dict[Ends, tupl
 
 def test_a_client_that_begins_anew_at_the_owner_has_no_connection_here(rig: Rig, version: int) -> None:
     """NAT still knows its dead one. If our stack saw segments of the new one, it would reset it."""
-    ends = Ends(ip_address(CLIENT[version]), 43011, rig.config.vips.index(ip_address(VIP[version])) + 1, PORTS[version])
+    ends = Ends(ip_address(CLIENT[version]), 43011, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {ends: (0, 77)})
     check(rig, version, segment(version, 43011, "PA", data=b"hello"), **AWAY)
     assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns, known={ends}) == [ends]
@@ -281,7 +281,7 @@ def test_a_client_that_begins_anew_at_the_owner_has_no_connection_here(rig: Rig,
 
 
 def ends_of(rig: Rig, version: int, cport: int) -> Ends:
-    vip = rig.config.vips.index(ip_address(VIP[version])) + 1
+    vip = ip_address(VIP[version])
     return Ends(ip_address(CLIENT[version]), cport, vip, PORTS[version])
 
 
@@ -319,7 +319,7 @@ def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
 
 def test_who_is_served_here_after_all_is_kept(rig: Rig, version: int) -> None:
     """The owner died before it answered, and our stack got the SYN from the engine."""
-    ends = Ends(ip_address(CLIENT[version]), 43013, rig.config.vips.index(ip_address(VIP[version])) + 1, PORTS[version])
+    ends = Ends(ip_address(CLIENT[version]), 43013, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {})
     assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns) == []
     check(rig, version, segment(version, 43013, "A"), **HERE)

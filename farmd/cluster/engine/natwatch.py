@@ -68,7 +68,7 @@ class NatWatch:
         ended = {ends: place for ends, place in self._known.items() if ends not in found}
         if found or ended:
             for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
-                forget(ClientConnection(ends.client, ends.client_port, self._config.vips[ends.vip - 1], ends.port))
+                forget(ClientConnection(ends.client, ends.client_port, ends.vip, ends.port))
         self._known, self._ballot = found, ballot
         took = monotonic() - began
         self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
@@ -80,7 +80,7 @@ class NatWatch:
         for one, is_half_open in passed_on(self._config.vips).items():
             rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
             if rule is not None:
-                ends = Ends(one.client, one.client_port, self._config.vips.index(one.vip) + 1, one.vip_port)
+                ends = Ends(one.client, one.client_port, one.vip, one.vip_port)
                 found[ends] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
                 self._ports[ends._replace(client=ANYBODY, client_port=0)] = rule.group, 0
                 if is_half_open:
