@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 
 from farmd.base.errors import KernelError
@@ -13,6 +14,12 @@ from farmd.base.errors import KernelError
 def boot_ns() -> int:
     """CLOCK_BOOTTIME in nanoseconds: monotonic, and it goes on during a suspend."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+
+@cache
+def boot_id() -> str:
+    """This boot of the server. It is read once: later there may be no descriptor for it."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def suspended_ns() -> int:

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
-from farmd.base.clock import boot_ns
+from farmd.base.clock import boot_id, boot_ns
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused
 from farmd.cluster.engine.report import EngineReport
@@ -19,7 +19,6 @@ from farmd.daemon.requesting import carry_out
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT, MemberState
-from farmd.modules.memory import boot_id
 
 _LOOK_S = 0.25
 _MARK = "departs"

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import cache
 from pathlib import Path
 
+from farmd.base.clock import boot_id
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, writing
 from farmd.base.lack import may_be_gone
@@ -118,12 +118,6 @@ def _content(path: Path) -> bytes:
         return path.read_bytes()
     except PermissionError:
         return str(path.stat().st_mtime_ns).encode()
-
-
-@cache
-def boot_id() -> str:
-    """This boot of the server. It is read once: later there may be no descriptor for it."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def load(folder: Path) -> ModuleMemory:

@@ -14,6 +14,7 @@ import pytest
 
 from farmd.config import mirrorfile
 from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
+from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
 from farmd.mirror.datapath.directories import cover_all, note_unwatched
@@ -157,9 +158,10 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
         assert (nodes.two.data / "table").exists()
 
 
-@pytest.mark.parametrize(("how", "plan"), [("by hand", "compare"), ("stopped", "compare"), ("running", "log")])
-def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str, plan: str) -> None:
+@pytest.mark.parametrize("how", ["by hand", "stopped", "no real boot", "running"])
+def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str) -> None:
     """Only the boot of a server whose mirror was running needs no comparison."""
+    plan = "log" if how == "running" else "compare"
     with TwoNodes("mcb") as nodes:
         one, two = nodes.nodes
         begin(nodes)
@@ -171,6 +173,8 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
         with pytest.MonkeyPatch.context() as patch:
             if how != "stopped":  # A real file WANTED would make farmd start the mirror now.
                 patch.setattr(mirrorfile, "WANTED", FILE)
+            if how != "no real boot":
+                patch.setattr(covers, "boot_id", lambda: "the next boot")
             note_unwatched(two.state, at_boot=how != "by hand")
         assert [error for _, error in cover_all(two.state)] == [None]
         two.ctl("start")

@@ -92,6 +92,7 @@ def test_a_move(rig: Rig, version: int, port: int, protocol: str) -> None:
 def test_a_session_stays_when_its_vip_gets_another_place_in_the_file(rig: Rig, version: int, port: int) -> None:
     vport, first, later = PROTOCOLS["wireguard"]
     begin, follow = (datagram(version, port, vport, payload) for payload in (first, later))
+    rig.state("none")  # A node that had the bucket before takes all unknown sessions for its own.
     rig.state("own+fresh")
     expect(rig.judge(begin), begin, "accept-fresh-new", RULE[vport, version])
 

@@ -16,6 +16,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
@@ -105,7 +106,7 @@ def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch, "cache")  # nginx has ended.
-    memory.save(tmp_path, ModuleMemory(boot=memory.boot_id(), wanted=False, trouble="the disk is full"))
+    memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
 
     async def story() -> None:
         keeper = make('services = ["cache", "nginx"]')
@@ -138,7 +139,7 @@ def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
 ) -> None:
     units = Units(monkeypatch)
-    stopped = ModuleMemory(boot=memory.boot_id(), wanted=False, rests=True, configured="the version before")
+    stopped = ModuleMemory(boot=boot_id(), wanted=False, rests=True, configured="the version before")
     memory.save(tmp_path, replace(stopped, trouble=trouble))
 
     async def story() -> None:
@@ -242,7 +243,7 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
     (tmp_path / "logs").touch()
 
     async def story() -> None:
-        memory.save(tmp_path, ModuleMemory(boot=memory.boot_id(), wanted=True, settled=True))
+        memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=True, settled=True))
         keeper = make('services = ["nginx"]')
         await keeper.begin()
         keeper.order("stop")

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import Refused
 from farmd.config.module import BootPolicy, ModuleAction, ModuleMode
 from farmd.config.modulefile import parse_module
@@ -327,7 +328,7 @@ def test_the_scripts_of_a_new_version_run_once_also_while_the_module_is_stopped(
 
     monkeypatch.setattr(ScriptRunner, "run", run)
     monkeypatch.setattr(ControlGroup, "processes", lambda _: [])
-    memory.save(tmp_path, memory.ModuleMemory(boot=memory.boot_id(), wanted=False, configured="the version before"))
+    memory.save(tmp_path, memory.ModuleMemory(boot=boot_id(), wanted=False, configured="the version before"))
     scripts = tmp_path / "web" / "bin"
     scripts.mkdir(parents=True)
     (scripts / "postconfig").touch()

@@ -26,6 +26,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.base.mounttable import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
@@ -51,6 +52,8 @@ SOURCE = "farmd-cover"
 APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
+_COVERED_IN = "covered-in"
+"""This file in the mirror's folder names the boot in which the last cover was made."""
 BYPASSED = "bypassed"
 """This flag file in the mirror's folder names a directory that something has used without the mirror.
 
@@ -87,6 +90,16 @@ def cover(config: MirrorConfig, folder: Path) -> None:
         unmount_all(path, _is_cover)
         with _explained(path):
             _hide(folder, path, text)
+    if bare:
+        with suppress(OSError):  # A full disk must not keep the mirror from starting.
+            (folder / _COVERED_IN).write_text(boot_id())
+
+
+def had_cover(folder: Path) -> bool:
+    """Whether this mirror has had a cover since the server booted."""
+    with suppress(OSError):
+        return (folder / _COVERED_IN).read_text() == boot_id()
+    return False
 
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:

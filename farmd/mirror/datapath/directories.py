@@ -59,10 +59,11 @@ def note_unwatched(state: Path, *, at_boot: bool) -> None:
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
     At boot no directory has a cover yet. Then only the mirrors that were stopped count: no agent has watched them.
+    `at_boot` may be untrue, as after `systemctl restart farm-cover`; an earlier cover shows that.
     """
     for record in state.glob("*/record"):
         folder = record.parent
-        if at_boot and (folder / mirrorfile.WANTED).exists():
+        if at_boot and (folder / mirrorfile.WANTED).exists() and not covers.had_cover(folder):
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
