@@ -21,7 +21,7 @@ struct scan {
 	uint64_t names;
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
 	struct buffer *stamps; // for the memo; the target adds them only if the directory is equal
-	// called for each directory in the folder; may be NULL
+	// called for each subdirectory of `folder`; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);
 	void *context;
 };

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Runs every change. A change begins only while changes are not frozen (mirror_freeze), and only when the activity log
-// names what the change may touch (dirty.c). Python calls mirror_confirm() when the log does.
+// names what the change may touch (dirty.c). When the log names that durably, Python calls mirror_confirm().
 #include <errno.h>
 #include "datapath.h"
 

@@ -33,7 +33,7 @@ enum wire_op {
 	WIRE_WRITE,    // data at offset
 	WIRE_TRUNCATE, // to length
 	WIRE_ALLOCATE, // fallocate: mode, offset, length
-	WIRE_COPY,     // copies length bytes of `other` from `source` on to offset in `fid`
+	WIRE_COPY,     // copies `length` bytes from position `source` in `other` to position `offset` in `fid`
 	WIRE_MODE,
 	WIRE_OWNER,
 	WIRE_TIMES,

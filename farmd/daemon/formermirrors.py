@@ -66,7 +66,7 @@ class FormerMirrors:
     async def _unstopped(self, name: str) -> list[str]:
         """The services of a module that nobody has stopped, if this server was the one that ran it."""
         was = memory.load(self._folder / name)
-        # `trouble`: farmd, not a person, stopped the module. Its application may have run well before it became one.
+        # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
         if not (was.wanted or was.trouble):
             return []
         status = await self._mirrors.status(name)
@@ -83,7 +83,7 @@ class FormerMirrors:
         return []
 
     def _units(self, name: str) -> tuple[str, ...]:
-        """The units to which the module has given settings, whether it ran here or not."""
+        """The systemd units whose settings the module has overridden, also if it did not run on this server."""
         with suppress(FarmError):
             return load_any(modulestore.earlier(self._farm_toml, name)).units
         return ()

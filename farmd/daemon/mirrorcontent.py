@@ -35,4 +35,5 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
     if module and (pair is None or node not in pair.nodes):
         raise BadRequest("first", f"module {module} keeps no data on {node}", "Name one of its two servers")
     if module and not any(member.name == node and member.id in agreed for member in after.members):
-        raise Refused(f"module {module}", f"{node} has its data and does not answer", "Try again when it does")
+        cause = f"{node} has the module's data, but does not answer"
+        raise Refused(f"module {module}", cause, "Try again when it does")

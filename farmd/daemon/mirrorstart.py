@@ -19,7 +19,7 @@ _AGAIN_S = 2.0
 """Seconds between two attempts."""
 _STARTS = Obstacle("its mirror is still starting")
 _FAILS = "its mirror does not start"
-"""Headlines, tables and stories repeat this. So the reason, which may be long, stands only in the next step."""
+"""Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 
 
 class MirrorStarter:
@@ -46,7 +46,7 @@ class MirrorStarter:
             return
         self._due_s = time.monotonic() + _AGAIN_S
         try:
-            # Create the mirror first: the application serves until `clear` stops its services.
+            # Create the mirror before `clear` stops the application: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
             await self._checkpoint.write()
             await self._keeper.clear()

@@ -236,7 +236,7 @@ def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_the_chan
     files = replace(cluster.files("node0"), modules=module)
 
     cluster.away = {"node1"}
-    with pytest.raises(Refused, match="node1 has its data and does not answer"):
+    with pytest.raises(Refused, match="node1 has the module's data, but does not answer"):
         asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1")))
     assert cluster.keepers["node0"].newest().number == 0
     cluster.away = set()

@@ -49,7 +49,10 @@ class ResyncOrder:
     """Compare everything with the peer and send what differs, whatever the activity logs say. For a primary."""
 
     by_person: bool = True
-    """A person who orders this vouches for the primary's copy, also after its disk has failed. The agent cannot."""
+    """True: a person has ordered it, and so vouches for the primary's copy, even after its disk has failed.
+
+    False: the agent has ordered it after an interrupted repair. That does not overrule `why_no_resync`.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,7 +44,10 @@ class MirrorRecord:
     """The mirror's identity: 16 bytes, the same on both nodes."""
     node: NodeId
     generation: Generation = BLANK
-    """The generation of this copy. A half-synced copy keeps its last generation, or has `BecomeTarget.base`."""
+    """The generation of this copy. A half-synced copy keeps its last generation.
+
+    If a comparison of everything has begun, it has a temporary one instead (`BecomeTarget.base`).
+    """
     consistent: bool = False
     was_primary: bool = False
     """The node became primary. Since then it has not resigned, and its copy was neither resynced nor given up."""

@@ -107,7 +107,7 @@ def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
 
 
 def on_touched(state: MirrorState, path: str) -> None:
-    """Other programs may have changed this copy. A secondary may be promoted again when all of its copy was compared.
+    """Other programs may have changed this copy. A secondary's copy is half-synced until a resync has compared it.
 
     A node that follows no primary stays promotable, because it may hold the only copy of the data.
 
