@@ -283,6 +283,18 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
         assert nodes.two.ctl("status", "--check", code=3)["in_sync"]
 
 
+def test_no_swap_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
+    with TwoNodes("erw", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
+        assert "is read-only or has shut down" in " ".join(one.refused("swap").split())
+        assert one.status()["role"] == "primary"
+        assert "may be promoted" not in two.status()["why"]
+        subprocess.run(["mount", "-o", "remount,rw", two.second], check=True)
+        one.ctl("swap")
+
+
 def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
     with TwoNodes("erf") as nodes:
         two = nodes.two

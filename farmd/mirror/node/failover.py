@@ -6,7 +6,7 @@ has a random tag. So if both nodes have the same generation, and each finds it a
 register, even if their `arbiter` settings differ.
 
 All this travels in the message `register`. If its field `asks` has a number, the peer reads the register at once, and
-replies with that number in `answers`.
+replies with that number in `answers`. That reply also says whether its file system takes no changes (`is_unreachable`).
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
 """
@@ -22,6 +22,7 @@ from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
+from farmd.mirror.node.disk import why_unreachable
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.orders import Accept
@@ -51,6 +52,8 @@ class FailoverCheck:
         self._heard_in_session: int | None = None
         self._answered = 0
         """The number of the last question that the peer has answered."""
+        self._is_unreachable_there = False
+        """In that answer the peer has said that its file system is read-only, or has shut down."""
         agent.peer.handlers[_KIND] = self._hear
 
     # ---- reading and telling ----
@@ -104,19 +107,24 @@ class FailoverCheck:
     def _hear(self, message: Message) -> None:
         self._heard, self._heard_in_session = message, self._agent.peer.session
         self._answered = max(self._answered, int(message.get("answers", 0)))
+        if "answers" in message:
+            self._is_unreachable_there = message.get("is_unreachable") is True
         if "asks" in message:
             self._tasks.start(self._answer(int(message["asks"])))
 
     async def _answer(self, question: int) -> None:
         await self.read()
-        self.tell(answers=question)
+        agent = self._agent  # A look at a disk that hangs would hang, too.
+        is_unreachable = not agent.hanging_disk and bool(why_unreachable(agent.config, agent.folder))
+        self.tell(answers=question, is_unreachable=is_unreachable)
 
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
 
-        A peer of an earlier release, or with the arbiter `operator`, is not asked: then the result is True.
+        A peer of an earlier release is not asked: then the result is True.
         """
-        if not self._said("ack") or self.peer_arbiter == _OPERATOR:
+        self._is_unreachable_there = False
+        if not self._said("ack"):
             return True
         question = self._questions = self._questions + 1
         self.tell(asks=question)
@@ -173,12 +181,16 @@ class FailoverCheck:
         """Raise Refused if the peer could not be promoted. This node's own way to the arbiter does not matter."""
         if not await self._ask():
             raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
+        if self._is_unreachable_there:
+            cause = f"the file system of {self._peer} is read-only or has shut down, so programs could not write there"
+            raise Refused("swap", cause, f"This node stays primary. `status` on {self._peer} says what to do")
         if self.peer_fault:
             raise Refused("swap", f"nobody would be primary: {self.peer_fault}", "This node stays primary")
 
     async def refuse_stop(self) -> None:
         """Raise Refused if the primary could not go on without this node."""
-        await self._ask()
+        if self.peer_arbiter != _OPERATOR:
+            await self._ask()
         if self.peer_fault:
             cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
             raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")

@@ -100,6 +100,9 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
     """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
+    is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
+    if is_secondary and why_unreachable(agent.config, agent.folder):
+        return "in sync, but its file system takes no changes"
     if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
         return "in sync, but not ready for a failover"
     is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent

@@ -17,7 +17,7 @@ from farmd.daemon.pairfitness import PairFitness
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.mirror.connection.keys import Keys
-from farmd.mirror.node import status
+from farmd.mirror.node import failover, status
 from farmd.modules import catalogue, checking, memory
 from farmd.modules.scripts import ScriptRunner
 from farmd.registers import voters
@@ -73,6 +73,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (thirdvote.Marks, "read", lambda _: thirdvote.Marks()),
         (Keys, "check", lambda *_: None),
         (status, "why_unreachable", lambda *_: ""),
+        (failover, "why_unreachable", lambda *_: ""),
         (status, "_mounted", lambda _: {}),
         # The application is one service without scripts.
         (systemd, "start", lambda *_: here().service.start()),
