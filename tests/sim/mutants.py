@@ -10,8 +10,8 @@ from farmd.cluster.protocol.commands import Command, Send
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.leases import Lease, Promises
-from farmd.cluster.protocol.messages import Heard, Heartbeat
-from farmd.cluster.protocol.peers import boot_tag
+from farmd.cluster.protocol.messages import Heard
+from farmd.cluster.protocol.peers import Peer, boot_tag
 from farmd.cluster.protocol.settings import NEVER_NS, Settings
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import Ballot, Roll
@@ -77,11 +77,11 @@ def _send_first(self: Node) -> list[Command]:
     return sorted(out, key=lambda command: not isinstance(command, Send))
 
 
-def _always_mine(self: Node, heartbeat: Heartbeat) -> Heard | None:
-    tag = boot_tag(self._state.boot)
-    me = self._state.me
-    mine = next((one for one in heartbeat.heard if one.node == me and one.boot_tag == tag), None)
-    return mine or Heard(me, tag, 0, False)
+_SAYS_OF = Peer.says_of
+
+
+def _always_heard(self: Peer, node: NodeId, boot: BootId) -> Heard | None:
+    return _SAYS_OF(self, node, boot) or Heard(node, boot_tag(boot), 0, False)
 
 
 _PATCHES: dict[Mutant, list[Patch]] = {
@@ -93,7 +93,7 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.EXTEND_BEFORE_START: [(Lease, "echoed", _extend_early), (Lease, "new_view", _forget_early)],
     Mutant.OPEN_BEFORE_LEASE: [(Lease, "new_view", _still_proven)],
     Mutant.PROMISE_BEFORE_RELEASE: [(Node, "_done", _send_first)],
-    Mutant.NO_TWO_WAY: [(Node, "_mine", _always_mine)],
+    Mutant.NO_TWO_WAY: [(Peer, "says_of", _always_heard)],
 }
 
 
