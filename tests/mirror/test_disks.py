@@ -227,15 +227,21 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
         two.wait_in_sync()
 
 
+def fail_a_write_alone(nodes: TwoNodes) -> None:
+    """Node 1 is primary without its peer, and its disk fails a write."""
+    one, two = nodes.nodes
+    begin(nodes)
+    two.ctl("stop")
+    one.wait("alone", lambda status: status["gate"] == "alone")
+    with sick(one), pytest.raises(OSError, match="error"):
+        write(one.data / "table", TABLE)
+    one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+
+
 def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> None:
     with TwoNodes("eir", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
-        begin(nodes)
-        two.ctl("stop")
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        with sick(one), pytest.raises(OSError, match="error"):
-            write(one.data / "table", TABLE)
-        one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+        fail_a_write_alone(nodes)
         one.kill()
         one.start()
         assert "has failed a read or a write" in one.status()["why"]
@@ -250,12 +256,7 @@ def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> 
 def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> None:
     with TwoNodes("eib", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
-        begin(nodes)
-        two.ctl("stop")
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        with sick(one), pytest.raises(OSError, match="error"):
-            write(one.data / "table", TABLE)
-        one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+        fail_a_write_alone(nodes)
         two.start()
         said = one.ctl("resync")["stderr"]
         assert "this node's disk has failed" in said.splitlines()[-1]
