@@ -11,25 +11,15 @@ from functools import reduce
 from ipaddress import IPv6Address
 from operator import xor
 from pathlib import Path
-from typing import NamedTuple
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address
+from farmd.model.rules import Address, ClientConnection
 
 _MOST = int(lib.FARM_SESSIONS)
 _MAPPED = bytes(10) + b"\xff\xff"
 _LASTS_NS = int(lib.FARM_SESSION_S) * 10**9
-
-
-class Ends(NamedTuple):
-    """Who talks to which VIP."""
-
-    client: Address
-    client_port: int
-    vip: Address
-    port: int
 
 
 ANYBODY = IPv6Address(0)
@@ -51,12 +41,12 @@ def sessions_since(pin_dir: Path, since_ns: int) -> list[tuple[int, int]]:
 
 def note(
     pin_dir: Path,
-    here: Mapping[Ends, tuple[int, int]],
-    ended: Mapping[Ends, tuple[int, int]],
+    here: Mapping[ClientConnection, tuple[int, int]],
+    ended: Mapping[ClientConnection, tuple[int, int]],
     now_ns: int,
-    known: Container[Ends] = (),
-    half_open: Container[Ends] = (),
-) -> list[Ends]:
+    known: Container[ClientConnection] = (),
+    half_open: Container[ClientConnection] = (),
+) -> list[ClientConnection]:
     """Tell the filter which TCP connections NAT passes on here, and which it no longer does; by group and bucket.
 
     Returns those that are dead, because their clients talk to another node. Only two kinds can be: the `known` ones
@@ -94,9 +84,9 @@ def _wide(address: Address) -> bytes:
     return address.packed if address.version == 6 else _MAPPED + address.packed
 
 
-def _key(ends: Ends) -> object:
+def _key(ends: ClientConnection) -> object:
     folded = reduce(xor, struct.unpack("=8H", _wide(ends.vip)))  # as find_session() in ebpf/sessions.h does
     key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": socket.IPPROTO_TCP})
     ffi.memmove(ffi.addressof(key, "client"), _wide(ends.client), 16)
-    key.client_port, key.vip_port = socket.htons(ends.client_port), socket.htons(ends.port)
+    key.client_port, key.vip_port = socket.htons(ends.client_port), socket.htons(ends.vip_port)
     return key

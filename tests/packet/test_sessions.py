@@ -13,9 +13,9 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
-from farmd.filter.sessions import ANYBODY, Ends, note, sessions_since
+from farmd.filter.sessions import ANYBODY, note, sessions_since
 from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.rules import Affinity, ClientConnection, Protocol, Rule
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect
 from tests.unit import farms
 
@@ -199,7 +199,10 @@ def test_a_connection_that_nat_passes_on_and_that_begins_in_transition_needs_nob
     ip = IP(src=CLIENT4, dst=VIP4) if version == 4 else IPv6(src=CLIENT6, dst=VIP6)
     head = Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip
     begins, follows = (bytes(head / TCP(sport=port, dport=80, flags=flags)) for flags in ("S", "A"))
-    rule, place = (1 if version == 4 else 2), {Ends(ANYBODY, 0, farms.VIP4 if version == 4 else farms.VIP6, 80): (0, 0)}
+    rule, place = (
+        (1 if version == 4 else 2),
+        {ClientConnection(ANYBODY, 0, farms.VIP4 if version == 4 else farms.VIP6, 80): (0, 0)},
+    )
     rig.state("own+fresh")
     expect(rig.judge(begins), begins, "accept-fresh-new", rule)
     expect(rig.judge(follows), follows, "drop-fresh-unknown", rule)

@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -16,7 +17,8 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
-from farmd.filter.sessions import ANYBODY, Ends, note, sessions_since
+from farmd.filter.sessions import ANYBODY, note, sessions_since
+from farmd.model.rules import ClientConnection
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig, expect
 
 pytestmark = pytest.mark.root
@@ -248,7 +250,7 @@ def test_the_node_that_made_a_cookie_takes_it_back(rig: Rig, version: int) -> No
 def test_what_nat_passes_on_is_known_by_being_told(rig: Rig, version: int, proxy: bool) -> None:
     now_ns, cport = time.clock_gettime_ns(time.CLOCK_BOOTTIME), 43001 + 2 * proxy
     client, vip = ip_address(CLIENT[version]), ip_address(VIP[version])
-    one = {Ends(client, cport, vip, PORTS[version]): (0, 77)}
+    one = {ClientConnection(client, cport, vip, PORTS[version]): (0, 77)}
     with listener(rig, version) if proxy else nullcontext():
         check(rig, version, segment(version, cport, "A"), **AWAY)
         assert note(rig.pin_dir, one, {}, now_ns) == []
@@ -262,10 +264,12 @@ def test_what_nat_passes_on_is_known_by_being_told(rig: Rig, version: int, proxy
         assert sessions_since(rig.pin_dir, now_ns) == []
 
 
-def begin_at_the_owner(rig: Rig, version: int, ends: Ends, here: dict[Ends, tuple[int, int]]) -> int:
+def begin_at_the_owner(
+    rig: Rig, version: int, ends: ClientConnection, here: dict[ClientConnection, tuple[int, int]]
+) -> int:
     """A SYN comes to a holder. NAT passes on what lives there of its port. Returns when that was noted."""
     now_ns, syn = time.clock_gettime_ns(time.CLOCK_BOOTTIME), segment(version, ends.client_port, "S")
-    note(rig.pin_dir, {ends._replace(client=ANYBODY, client_port=0): (0, 0), **here}, {}, now_ns)
+    note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0), **here}, {}, now_ns)
     rig.state("held")
     expect(rig.judge(syn), syn, "drop-held-new", RULE[version])
     return now_ns
@@ -273,16 +277,16 @@ def begin_at_the_owner(rig: Rig, version: int, ends: Ends, here: dict[Ends, tupl
 
 def test_a_client_that_begins_anew_at_the_owner_has_no_connection_here(rig: Rig, version: int) -> None:
     """NAT still knows its dead one. If our stack saw segments of the new one, it would reset it."""
-    ends = Ends(ip_address(CLIENT[version]), 43011, ip_address(VIP[version]), PORTS[version])
+    ends = ClientConnection(ip_address(CLIENT[version]), 43011, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {ends: (0, 77)})
     check(rig, version, segment(version, 43011, "PA", data=b"hello"), **AWAY)
     assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns, known={ends}) == [ends]
     check(rig, version, segment(version, 43011, "A"), **AWAY)
 
 
-def ends_of(rig: Rig, version: int, cport: int) -> Ends:
+def ends_of(rig: Rig, version: int, cport: int) -> ClientConnection:
     vip = ip_address(VIP[version])
-    return Ends(ip_address(CLIENT[version]), cport, vip, PORTS[version])
+    return ClientConnection(ip_address(CLIENT[version]), cport, vip, PORTS[version])
 
 
 @pytest.mark.parametrize("is_forged", [True, False])
@@ -306,7 +310,7 @@ def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
     """If our stack saw segments of a connection that lives at a holder, it would reset it."""
     ends = ends_of(rig, version, cport := 43031 + is_forged)
     one, now_ns = {ends: (0, 77)}, time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-    note(rig.pin_dir, {ends._replace(client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
+    note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
     rig.state("own+fresh")
     syn = segment(version, cport, "S", seq=2**32 - 1)
     expect(rig.judge(syn), syn, "accept-fresh-new", RULE[version])
@@ -319,7 +323,7 @@ def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
 
 def test_who_is_served_here_after_all_is_kept(rig: Rig, version: int) -> None:
     """The owner died before it answered, and our stack got the SYN from the engine."""
-    ends = Ends(ip_address(CLIENT[version]), 43013, ip_address(VIP[version]), PORTS[version])
+    ends = ClientConnection(ip_address(CLIENT[version]), 43013, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {})
     assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns) == []
     check(rig, version, segment(version, 43013, "A"), **HERE)

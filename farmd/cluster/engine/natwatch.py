@@ -15,7 +15,7 @@ from farmd.cluster.engine.configstore import ConfigStore, KeyedConfig
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.config.farmconfig import FarmConfig
 from farmd.filter.hash import bucket_of
-from farmd.filter.sessions import ANYBODY, Ends, note
+from farmd.filter.sessions import ANYBODY, note
 from farmd.host.conntrack import forget, passed_on
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import Ballot
@@ -36,8 +36,8 @@ class NatWatch:
         self._config = config
         self._hash_key = hash_key
         self._rules = RuleBook(config.rules)
-        self._known: dict[Ends, tuple[int, int]] = {}
-        self._ports: dict[Ends, tuple[int, int]] = {}
+        self._known: dict[ClientConnection, tuple[int, int]] = {}
+        self._ports: dict[ClientConnection, tuple[int, int]] = {}
         """Each VIP and port on which NAT has ever passed a connection on, in the form that the filter is told."""
         self._ballot: Ballot | None = None
         self._next_s = 0.0
@@ -68,23 +68,22 @@ class NatWatch:
         ended = {ends: place for ends, place in self._known.items() if ends not in found}
         if found or ended:
             for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
-                forget(ClientConnection(ends.client, ends.client_port, ends.vip, ends.port))
+                forget(ends)
         self._known, self._ballot = found, ballot
         took = monotonic() - began
         self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
 
-    def _find(self) -> tuple[dict[Ends, tuple[int, int]], set[Ends]]:
+    def _find(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
         """Group and bucket of each connection, and the half-open connections among them."""
-        found: dict[Ends, tuple[int, int]] = {}
+        found: dict[ClientConnection, tuple[int, int]] = {}
         half_open = set()
         for one, is_half_open in passed_on(self._config.vips).items():
             rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
             if rule is not None:
-                ends = Ends(one.client, one.client_port, one.vip, one.vip_port)
-                found[ends] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
-                self._ports[ends._replace(client=ANYBODY, client_port=0)] = rule.group, 0
+                found[one] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
+                self._ports[ClientConnection(ANYBODY, 0, one.vip, one.vip_port)] = rule.group, 0
                 if is_half_open:
-                    half_open.add(ends)
+                    half_open.add(one)
         return found, half_open
 
 
