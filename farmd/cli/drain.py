@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, NotFound, PeerError, Refused, TimedOut
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import duration, envelope, note, say, say_json
@@ -185,9 +185,11 @@ def reload(session: Session) -> None:
 
     Other changes are for all nodes: `farmctl apply` brings them there. After a reload they come into force when the
     last node has the same files; until then `farmctl status` names the nodes that lack them. A file with a mistake
-    changes nothing.
+    changes nothing. The command fails if farmd has put the last edit aside.
     """
     answer = session.client().reload()
+    if not answer.data["accepted"]:
+        raise FarmError("reload", answer.data["text"], "")
     session.show(answer, answer.data["text"])
 
 

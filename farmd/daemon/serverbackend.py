@@ -42,7 +42,7 @@ class ServerBackend:
         return EventList(events=await self._events.wait(after, limit, wait_s))
 
     async def reload(self) -> Operation:
-        """Put farm.toml as it is now in force; ConfigError if it is not valid."""
+        """Put farm.toml as it is now in force; ConfigError if it is not valid. Not `accepted` if it lacks an edit."""
         await self._daemon.reload_edit()
         lost = [
             f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
@@ -50,7 +50,7 @@ class ServerBackend:
             for kept in self._daemon.edits_aside()
         ]
         valid = "farm.toml is valid; what nodes must agree on is in force when all of them have it"
-        return Operation(accepted=True, text=". ".join(lost) or valid)
+        return Operation(accepted=not lost, text=". ".join(lost) or valid)
 
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""

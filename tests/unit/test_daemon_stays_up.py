@@ -23,6 +23,8 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.client import Client
+from farmd.cli.errors import ExitCode
+from farmd.cli.main import run
 from farmd.config import farmfile
 from farmd.daemon import main
 from farmd.daemon.supervisor import EngineSupervisor
@@ -171,7 +173,9 @@ def test_an_edit_that_nobody_has_applied_takes_no_server_out_of_its_farm(tmp_pat
         assert edited.read_text() == edit
 
 
-def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(tmp_path: Path) -> None:
+def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     config, edited = tmp_path / "farm.toml", tmp_path / "farm.toml.edited"
     with farmd(tmp_path, ("-c", EDITS_LATE)) as client:
         until("it serves", lambda: serves(client))
@@ -184,10 +188,12 @@ def test_an_edit_while_farmd_starts_again_is_put_aside_and_the_reload_holds(tmp_
         assert "external" not in edited.read_text()
         assert (farmfile.load(config), engine_of(config)) == (reloaded, engine)
         for _ in range(2):  # Each reload starts another farmd.
-            assert f"NOT reloaded: farmd had put it aside as {edited}" in client.reload().data["text"]
+            assert run(["--socket", str(client.path), "reload"]) == ExitCode.FAILED
+            assert f"NOT reloaded: farmd had put it aside as {edited}" in capsys.readouterr().err
             until("the next one serves", lambda: serves(client))
         config.write_text(config.read_text().replace("port = 81\n", "port = 82\n"))
-        assert client.reload().data["text"].startswith("farm.toml is valid")
+        assert run(["--socket", str(client.path), "reload"]) == ExitCode.OK
+        assert capsys.readouterr().out.startswith("farm.toml is valid")
 
 
 def test_a_reload_counts_the_connections_afresh_before_it_takes_another_number(tmp_path: Path) -> None:
