@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
 from farmd.base.envelope import API_VERSION
-from farmd.base.errors import DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_of, reason
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, NotPermitted, TimedOut, error_of, reason
 from farmd.base.places import LABS_DIR
 from farmd.model.nodes import LEAVE_WITHIN_S
 
@@ -316,18 +316,19 @@ class Client:
         )
 
     def _unreachable(self, error: OSError) -> FarmError:
+        kind = DaemonUnreachable
         if isinstance(error, FileNotFoundError):
             cause = "there is no such socket, so farmd does not run, or listens on another socket"
         elif isinstance(error, ConnectionRefusedError):
             cause = "nobody listens on it: farmd is starting, or has stopped"
         else:
-            cause = f"the connection failed ({reason(error)})"
+            kind, cause = AnswerLost, f"the connection failed ({reason(error)})"
         step = "See `systemctl status farmd`: if it is active, try again in some seconds. --socket names another socket"
         home = self.path.parent
         if home.parent.parent == LABS_DIR:
             start = f"farmctl lab start --name {home.parent.name} {home.name}"
             step = f"If farmd has ended, as after `farmctl leave`, run `{start}`: a lab has no systemd"
-        return DaemonUnreachable(f"socket {self.path}", cause, step)
+        return kind(f"socket {self.path}", cause, step)
 
 
 def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) -> Answer[Any]:

@@ -86,6 +86,10 @@ class DaemonUnreachable(FarmError):
     code = "unreachable"
 
 
+class AnswerLost(DaemonUnreachable):
+    """The connection to the daemon broke, as at its restart. It may have carried the order out."""
+
+
 class TimedOut(FarmError):
     """The wait is over; the operation goes on."""
 

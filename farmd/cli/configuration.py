@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
@@ -22,7 +22,7 @@ from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
-    from farmd.client import Client
+    from farmd.client import Answer, Client
 
 _CHECK_S = 60.0
 """Every server checks the files before any server takes them."""
@@ -151,7 +151,7 @@ def _progress(what: str) -> Iterator[None]:
 def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     """Make the next revision, wait until it is in force here, and say so. Its number."""
     with _progress("the servers to agree"):
-        answer = patient_client(session).change_configuration(**wanted)
+        answer = _order(patient_client(session), wanted)
     if not session.json and not is_quiet:
         warn(answer.warnings)
         if answer.data["difference"]:
@@ -173,6 +173,20 @@ def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
     elif answer.data["difference"]:
         say("in force")
     return made
+
+
+def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
+    """Order the change, and once more if a restart of farmd cuts the answer off. The next farmd has the same socket."""
+    try:
+        return client.change_configuration(**wanted)
+    except AnswerLost:
+        if wanted.keys() & {"remove", "keys"}:  # These cannot be ordered twice. Their commands may be run again.
+            raise
+    if wanted.get("confirm_s"):  # While the change waits for its confirmation, farmd would refuse it.
+        answer = client.compare_configuration(farm_toml=wanted["farm_toml"])
+        if not answer.data["difference"]:
+            return replace(answer, data=answer.data | {"text": f"revision {answer.data['revision']} has these files"})
+    return client.change_configuration(**wanted)
 
 
 def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl apply` while farmd starts again."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from farmd.cli.main import run
+from farmd.cli.output import envelope
+from farmd.client import Client
+
+
+@pytest.mark.parametrize("is_made", [False, True], ids=["before the change", "after the change"])
+@pytest.mark.parametrize("confirm_s", [0, 60])
+def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], confirm_s: int, is_made: bool
+) -> None:
+    number, orders = 4, 0
+
+    def exchange(_: Client, method: str, target: str, *_rest: object) -> tuple[int, bytes]:
+        nonlocal number, orders
+        data: dict[str, Any] = {"revision": number, "difference": "" if number == 5 else "+ port = 81", "text": "-"}
+        kind = "Change"
+        if (method, target) == ("POST", "/v1/configuration"):
+            assert not (confirm_s and number == 5), "farmd refuses that until the change is confirmed"
+            orders += 1
+            number = data["revision"] = 5 if is_made or orders > 1 else 4
+            if orders == 1:
+                raise OSError("the answer is no HTTP, or incomplete")
+        elif target == "/v1/configuration":
+            kind, data = "Configuration", {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True}
+        elif target == "/v1/status":
+            kind, data = "FarmStatus", {}
+        return 200, json.dumps(envelope(kind, data)).encode()
+
+    monkeypatch.setattr(Client, "_exchange", exchange)
+    assert run(["--socket", str(tmp_path / "api.sock"), "apply", "--confirm", str(confirm_s)]) == 0
+    said = capsys.readouterr()
+    assert (number, "no HTTP" in said.err) == (5, False)
+    assert ("unless you run `farmctl confirm`" in said.out) == bool(confirm_s)
