@@ -132,6 +132,7 @@ def join(
     RevisionArchive(farmfile.load(founding.FOLDER / FARM_TOML).state_dir).add(revision)
     note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _start(session, name)
+    tell_missing_vote(session)
     silence = _silence(session)
     does = "votes" if witness else f"is in, but {silence}" if silence else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
@@ -195,6 +196,14 @@ def give_up_lost(session: Session) -> None:
         wait_until(lambda: client.status().data["lease"]["valid"], _SERVES_S)
 
 
+def tell_missing_vote(session: Session) -> None:
+    """Say so if the death of one server would stop all servers."""
+    with suppress(FarmError):  # The command has done its work, whatever farmd answers now.
+        for problem in session.client().status().data["problems"]:
+            if problem.get("order") in ("third-vote", "voters"):
+                note(f"farmctl: {problem['text']}. {problem['next_step']}")
+
+
 def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
     """The farm.toml of the first server, with a delivery that its network allows."""
     from farmd.config import farmfile
@@ -202,6 +211,13 @@ def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
     from farmd.joining import farmtext, founding, frames
 
     router = founding.gateway() if vip.version == 4 else None
+    if router is None:
+        why = "this server has no default route" if vip.version == 4 else "the VIP is an IPv6 address"
+        note(
+            f"{why}, so farm.toml has no `gateway`: if one of two servers fails, the other server stops serving, too. "
+            "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
+            "Or let a third server join"
+        )
     text = farmtext.first(farm, me, vip, port, router)
     if frames.floods(ip_address(me.address), router, farmfile.virtual_mac(farm)):
         return text

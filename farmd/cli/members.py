@@ -13,7 +13,7 @@ import typer
 
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
-from farmd.cli.cluster import give_up_lost, invitation
+from farmd.cli.cluster import give_up_lost, invitation, tell_missing_vote
 from farmd.cli.configuration import AloneOption, change, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.cli.options import NodeArgument
 from farmd.cli.output import note
@@ -68,10 +68,7 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     with _half_done(node):
         _rekey(session, others, alone=alone)
     wait_for_voters(session, f"{node} is no member any more")
-    with suppress(FarmError):  # The removal is done, whatever farmd answers now.
-        for problem in session.client().status().data["problems"]:
-            if problem.get("order") in ("third-vote", "voters"):
-                note(f"farmctl: {problem['text']}. {problem['next_step']}")
+    tell_missing_vote(session)
     session.done(f"{node} is no member any more. To remove farmd from it, run `apt-get purge farmd` there.")
 
 

@@ -18,7 +18,7 @@ from farmd.cli import backup, cluster, configuration, members
 from farmd.cli.session import Session
 from farmd.config import farmfile
 from farmd.host import claims, interfaces
-from farmd.joining import farmtext, founding
+from farmd.joining import farmtext, founding, frames
 from farmd.joining.farmtext import NewMember
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles
@@ -314,3 +314,38 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: p
     monkeypatch.setattr(members, "_ANSWER_S", 0)
     with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
         members.rekey(Session.from_environment())
+
+
+@pytest.mark.parametrize(
+    ("vip", "router", "why"),
+    [
+        ("192.0.2.100", ip_address("192.0.2.1"), ""),
+        ("192.0.2.100", None, "this server has no default route"),
+        ("2001:db8::100", None, "the VIP is an IPv6 address"),
+    ],
+)
+def test_init_says_that_two_servers_without_a_gateway_stop_together(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], vip: str, router: object, why: str
+) -> None:
+    monkeypatch.setattr(founding, "gateway", lambda: router)
+    monkeypatch.setattr(frames, "floods", lambda *_: True)
+    cluster._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), 80)
+    assert capsys.readouterr().err.partition(", so farm.toml has no `gateway`: if one of two")[0] == why
+
+
+def test_join_says_that_the_two_servers_would_stop_together(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in ("token.JoinToken", "founding", "caller", "echo", "frames"):
+        monkeypatch.setattr(f"farmd.joining.{name}", MagicMock(), raising=False)
+    for name in ("revisions.revision.Revision", "revisions.archive.RevisionArchive", "config.farmfile.load"):
+        monkeypatch.setattr(f"farmd.{name}", MagicMock())
+    for name in ("doctor.examine.bare", "cli.cluster._stop_web", "cli.cluster.start_units"):
+        monkeypatch.setattr(f"farmd.{name}", list)
+    monkeypatch.setattr(cluster, "_is_done", lambda *_: False)
+    monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
+    problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
+    session = MagicMock()
+    session.client().status().data = {"phase": "serving", "problems": [problem]}
+    cluster.join(session, "192.0.2.11", "token")
+    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
