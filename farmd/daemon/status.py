@@ -32,6 +32,8 @@ from farmd.model.view import NO_CONFIG, ConfigId
 
 SEND_ERRORS = "send-errors"
 """A key in `EngineReport.dropped`. Unlike the other keys, it counts datagrams that could not be sent."""
+_JUST_STARTED_S = 60
+"""For so long a node may hear nobody though all is well: a switch port can take 50 s before it forwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,6 +341,10 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
         step = f"Wait: {listed(serving)} will let this node in within {longest_s} s. Recent failures add to the wait"
         return step, ""
     me = config.me.name
+    since_ns = next((peer.since_ns for peer in report.peers if peer.id == config.me.id), None) or 0
+    if report.founded and report.view is None and report.at_ns - since_ns < _JUST_STARTED_S * 10**9:
+        unheard = f", and has not heard {listed(away)} yet" if away else ""
+        return f"Wait: {me} has just started{unheard}. Look again in {_JUST_STARTED_S} s at the latest", ""
     roll = roll_in_force(config, report)
     heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
     if not report.founded or not away or roll.quorum(heard):

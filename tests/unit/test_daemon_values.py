@@ -257,6 +257,19 @@ def test_the_console_has_a_button_that_takes_a_drained_node_back() -> None:
     assert way_out(Seen("node1", "", status), "node1", problem) == ("Take it back", "/order/ready?node=node2")
 
 
+@pytest.mark.parametrize(("age_s", "order"), [(2, ""), (61, "alone")])
+@pytest.mark.parametrize("others", [MemberState.UNSEEN, MemberState.JOINING])
+def test_a_node_that_has_just_started_is_not_told_to_serve_alone(others: MemberState, age_s: int, order: str) -> None:
+    report = farms.report(None, deadline_ns=0)
+    me, *rest = (replace(peer, since_ns=NOW_NS - age_s * 10**9) for peer in report.peers)
+    report = replace(report, peers=(me, *(replace(peer, state=others) for peer in rest)))
+
+    first = farm_status(farms.config(), report, NOW_NS, LocalFacts(()))["problems"][0]
+
+    assert first["next_step"].startswith("Wait: node1 has just started") == (not order)
+    assert (first["order"], "--alone" in first["next_step"]) == (order, bool(order))
+
+
 def test_who_waits_to_be_let_in_is_not_told_to_serve_alone() -> None:
     report = farms.report(None, deadline_ns=0)
     serving = tuple(replace(peer, leased=peer.id != farms.NODES[0]) for peer in report.peers)
