@@ -28,9 +28,11 @@ _ORIGINAL, _REPLY = 1, 2
 """CTA_TUPLE_ORIG, CTA_TUPLE_REPLY."""
 _STATE, _TCP_STATE, _OPEN = 4, 1, frozenset((b"\2", b"\3", b"\4", b"\5", b"\6"))
 """CTA_PROTOINFO, in it CTA_PROTOINFO_TCP_STATE, and its values from the first answer until both sides have closed."""
-_HALF_OPEN = b"\2"
+_HALF_OPEN, _ESTABLISHED = b"\2", b"\3"
 _STATUS, _STATUS_MASK, _DST_NAT = 3, 26, (1 << 5).to_bytes(4, "big")
 """CTA_STATUS, CTA_STATUS_MASK, IPS_DST_NAT."""
+_OFFLOADED = 1 << 14
+"""IPS_OFFLOAD: an nftables flowtable has taken the connection over."""
 _IPVS_TRACKS = Path("/proc/sys/net/ipv4/vs/conntrack")
 _ADDRESSES, _TRANSPORT = 1, 2
 """CTA_TUPLE_IP, CTA_TUPLE_PROTO."""
@@ -117,8 +119,9 @@ def _read(vips: set[bytes]) -> Iterator[tuple[ClientConnection, bool]]:
 
 def _state(data: bytes, places: dict[int, tuple[int, int]]) -> bytes | None:
     """The TCP state of an entry: entries outlive their connections by minutes."""
-    if _STATE not in places:
-        return None
+    if _STATE not in places:  # A flowtable takes only established connections, and gives them back at a FIN or reset.
+        status = int.from_bytes(data[slice(*places.get(_STATUS, (0, 0)))], "big")
+        return _ESTABLISHED if status & _OFFLOADED else None
     tcp = next((begin, until) for _, begin, until in attributes(data, *places[_STATE]))
     return _fields(data, *tcp).get(_TCP_STATE)
 

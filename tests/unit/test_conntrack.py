@@ -61,3 +61,22 @@ def test_other_entries_cost_little(
     assert host.run(conntrack.passed_on, [VIP]) == {connection: False}
     assert len(entries) == sent
     assert parse.call_count < 20
+
+
+@pytest.mark.parametrize("is_offloaded", [True, False])
+def test_an_entry_without_a_state_is_open_if_a_flowtable_has_it(
+    crowded: tuple[Namespace, ClientConnection], monkeypatch: pytest.MonkeyPatch, is_offloaded: bool
+) -> None:
+    """Not every kernel has flowtables, so the test rewrites a real entry."""
+    host, connection = crowded
+
+    def dump(protocol: int, kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
+        for data, start, end in dumps.dump(protocol, kind, question):
+            fields = conntrack._fields(data, start + 4, end)
+            del fields[conntrack._STATE]
+            fields[conntrack._STATUS] = (0x402E if is_offloaded else 0x2E).to_bytes(4, "big")
+            entry = bytes(4) + b"".join(conntrack._attribute(*field) for field in fields.items())
+            yield entry, 0, len(entry)
+
+    monkeypatch.setattr(conntrack, "dump", dump)
+    assert host.run(conntrack.passed_on, [VIP]) == ({connection: False} if is_offloaded else {})
