@@ -76,6 +76,25 @@ def take_census(
     return Census(established, held, forgettable, whole=not silent)
 
 
+def without_ended(
+    noted: Iterable[tuple[int, int]],
+    tracked: Iterable[tuple[int, int]],
+    rules: Sequence[Rule],
+    planes: Sequence[Planes],
+) -> list[tuple[int, int]]:
+    """The `sessions` of a census while buckets move: what the filter has `noted`, or the kernel has `tracked`.
+
+    The filter notes the SYN of each connection that NAT passes on, but not its end. Its notes count only where they are
+    needed: a held bucket must not be given up too early, and the kernel's list has no UDP sessions.
+    """
+    with_udp = {rule.group for rule in rules if rule.has_sessions}
+
+    def needs_notes(group: int, bucket: int) -> bool:
+        return group in with_udp or (group < len(planes) and bool(planes[group].held >> bucket & 1))
+
+    return [one for one in noted if needs_notes(*one)] + [one for one in tracked if not needs_notes(*one)]
+
+
 def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], planes: Sequence[Planes]) -> Census:
     """The census where an outside balancer places connections. Buckets mean nothing there, so all are forgettable.
 

@@ -11,7 +11,7 @@ from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.natwatch import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.daemon.connections import Census, count_behind_balancer, take_census
+from farmd.daemon.connections import Census, count_behind_balancer, take_census, without_ended
 from farmd.daemon.oldconnections import OldConnections
 from farmd.daemon.part import Part
 from farmd.daemon.supervisor import EngineSupervisor
@@ -93,7 +93,8 @@ class SocketCensus(Part):
         found = sockets.connections(config.vips)
         if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
             self._nat.look(report.view.ballot, report.at_ns)
-            heard = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
+            noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
+            heard = without_ended(noted, self._nat.found, config.rules, report.planes)
         else:
             heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS

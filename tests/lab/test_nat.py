@@ -90,14 +90,14 @@ def clients_of(farm: Farm, node: str) -> list[str]:
     return [one for one in addresses if farm.lab.api("node2").explain(one).data["owner"] == node]
 
 
-def connect(farm: Farm, address: str) -> socket.socket:
-    """From the one port."""
+def connect(farm: Farm, address: str, port: int = PORT) -> socket.socket:
+    """From the one port, unless another is given."""
 
     def work() -> socket.socket:
         made = socket.socket()
         made.settimeout(5)
         made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind((address, PORT))
+        made.bind((address, port))
         made.connect((str(VIP), PORT_BY_ADDRESS))
         return made
 
@@ -155,6 +155,21 @@ def test_a_drain_keeps_and_counts_connections_to_a_container(containers: Farm) -
             farm.wait("both are counted", lambda: sum(farm.connections("node2").values()) == 2)
             assert farm.connections("node2")["node1"] == 1
         assert answers(connection)
+
+
+def test_the_new_owner_does_not_count_connections_that_have_ended(farm: Farm) -> None:
+    """If it were lost, the story would say that their clients had to connect again."""
+    old, *others = clients_of(farm, "node1")
+    with connect(farm, old) as kept:
+        assert answers(kept)
+        drain(farm, "node1")
+        with ExitStack() as stack:  # The new owners learn from these that NAT serves the port.
+            assert all(answers(stack.enter_context(connect(farm, other))) for other in others)
+            farm.wait("all are counted", lambda: sum(farm.connections("node2").values()) == 1 + len(others))
+            for port, other in enumerate(others, PORT + 1):
+                with connect(farm, other, port) as short:
+                    assert answers(short)
+        farm.wait("one is left", lambda: farm.connections("node2") == {"node1": 1, "node2": 0, "node3": 0}, seconds=15)
 
 
 def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:

@@ -49,6 +49,11 @@ class NatWatch:
         """Whether the last look found anything: then the filter must be told of new connections soon."""
         return bool(self._known)
 
+    @property
+    def found(self) -> list[tuple[int, int]]:
+        """Group and bucket of each connection that the last `look` found."""
+        return [place for ends, place in self._known.items() if ends not in self._ports]
+
     def count(self) -> list[tuple[int, int]]:
         """Group and bucket of each connection, while no bucket is in transition. Raises KernelError."""
         began = monotonic()
