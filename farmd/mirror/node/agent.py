@@ -38,6 +38,7 @@ from farmd.mirror.node.child import SpareChild
 from farmd.mirror.node.comparisons import Comparisons
 from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.nodejournal import NodeJournal
+from farmd.mirror.node.noprimary import PrimaryWatch
 from farmd.mirror.node.oldapplication import OldApplication
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.programs import who_uses
@@ -56,11 +57,6 @@ from farmd.mirror.protocol.state import MirrorPhase
 _S = 1_000_000_000
 _RETRY_S = 1.0
 _LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
-_NO_PRIMARY: dict[type, str] = {
-    on.PeerLost: "was primary, and is lost: if it is down,",
-    on.PeerSaid: "has stopped being primary:",
-}
-"""What has become of the primary, by the event after which a node no longer follows it."""
 _log = logging.getLogger(__name__)
 
 
@@ -99,6 +95,7 @@ class Agent:
         self.peer = MirrorPeer(config, keys, self.post)
         self.old_application = OldApplication(self.peer)
         self.failover = FailoverCheck(self)
+        self._primary_watch = PrimaryWatch(self)
         self.questions = ArbiterQuestions(self)
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
@@ -159,14 +156,11 @@ class Agent:
             # A resync tells the peer what the last verify found. But that finding may prevent the resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
-        followed = self.core.phase in (MirrorPhase.TARGET, MirrorPhase.SECONDARY)
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
         else:
             await self._carry_out_all(self.core.handle(boot_ns(), event) if event else self.core.tick(boot_ns()))
-        if followed and self.core.phase is MirrorPhase.WAITING and (news := _NO_PRIMARY.get(type(event))):
-            text = f"node {self.config.other} {news} nobody serves until a node is promoted"
-            self.publish_event(do.PublishEvent(do.MirrorEventType.NO_PRIMARY, text, {}))
+        self._primary_watch.note(event)
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
         # First end all work for that connection. The next connection may be there already: the core hears of it later.

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reports the event `mirror.no-primary`, once for each time that the peer has been primary.
+
+A lost connection alone is no news. Each resync that fails ends the connection, and the primary is back at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.events import Event, PeerLost, PeerSaid
+from farmd.mirror.protocol.messages import Hello, Resigned
+from farmd.mirror.protocol.state import MirrorPhase
+
+if TYPE_CHECKING:
+    from farmd.mirror.node.agent import Agent
+
+
+class PrimaryWatch:
+    """Notices that the peer has stopped being primary, or has stayed away for `peer_timeout_s`."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._had_primary = False
+        """The peer has said that it is primary. Since then this node has neither reported its end nor taken over."""
+
+    def note(self, event: Event | None) -> None:
+        """Call this after the core has handled `event`."""
+        said = event.message if isinstance(event, PeerSaid) else None
+        if self._agent.core.phase is MirrorPhase.PRIMARY:
+            self._had_primary = False
+        elif isinstance(said, Hello) and said.primary:
+            self._had_primary = True
+        elif isinstance(said, Hello | Resigned):
+            self._report("has stopped being primary:")
+        elif isinstance(event, PeerLost):
+            asyncio.get_running_loop().call_later(self._agent.config.peer_timeout_s, self._report_loss, event.session)
+
+    def _report_loss(self, session: int) -> None:
+        if self._agent.peer.session == session:  # The peer has not connected again.
+            self._report("was primary, and is lost: if it is down,")
+
+    def _report(self, news: str) -> None:
+        if self._had_primary and self._agent.core.phase is MirrorPhase.WAITING:
+            self._had_primary = False
+            text = f"node {self._agent.config.other} {news} nobody serves until a node is promoted"
+            self._agent.publish_event(PublishEvent(MirrorEventType.NO_PRIMARY, text, {}))
