@@ -76,8 +76,6 @@ class MirrorPeer:
         """Number of the last control connection."""
         self.hello: Hello | None = None
         """What the peer last said of itself over the present connection."""
-        self.has_unreachable_copy = False
-        """The peer has said over the present connection that its file system takes no changes."""
         self.trouble = ""
         """For people: why the connection broke, or why the last attempt of either node to connect failed."""
         self.barred = ""
@@ -97,7 +95,6 @@ class MirrorPeer:
     def drop(self, why: str) -> None:
         """Close the control connection, if there is one: the peer is lost."""
         control, self.control, self.hello = self.control, None, None
-        self.has_unreachable_copy = False
         if control is not None:
             _log.info("the peer is lost: %s", why)
             control.close(why)

@@ -5,8 +5,9 @@ Each node tells its peer its `ack` mode, its arbiter, and what its last reading 
 has a random tag. So if both nodes have the same generation, and each finds it at its arbiter, they use the same
 register, even if their `arbiter` settings differ.
 
-All this travels in the message `register`. If its field `asks` has a number, the peer reads the register at once, and
-replies with that number in `answers`. That reply also says whether its file system takes no changes (`is_unreachable`).
+All this travels in the message `register`, which also says whether the sender's file system takes no changes
+(`is_unreachable`). A node sends it when it connects, and then every two seconds (`AddressWatch`). If its field `asks`
+has a number, the peer reads the register at once, and replies with that number in `answers`.
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
 """
@@ -52,8 +53,6 @@ class FailoverCheck:
         self._heard_in_session: int | None = None
         self._answered = 0
         """The number of the last question that the peer has answered."""
-        self._is_unreachable_there = False
-        """In that answer the peer has said that its file system is read-only, or has shut down."""
         agent.peer.handlers[_KIND] = self._hear
 
     # ---- reading and telling ----
@@ -101,29 +100,27 @@ class FailoverCheck:
 
     def tell(self, **more: int) -> None:
         """Tell the peer this node's settings, and what it has found."""
-        config = self._agent.config
-        self._agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
+        agent, config = self._agent, self._agent.config
+        if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
+            with suppress(OSError):  # as for a lack of descriptors: the next message tells
+                more["is_unreachable"] = bool(why_unreachable(config, agent.folder))
+        agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
         self._heard, self._heard_in_session = message, self._agent.peer.session
         self._answered = max(self._answered, int(message.get("answers", 0)))
-        if "answers" in message:
-            self._is_unreachable_there = message.get("is_unreachable") is True
         if "asks" in message:
             self._tasks.start(self._answer(int(message["asks"])))
 
     async def _answer(self, question: int) -> None:
         await self.read()
-        agent = self._agent  # A look at a disk that hangs would hang, too.
-        is_unreachable = not agent.hanging_disk and bool(why_unreachable(agent.config, agent.folder))
-        self.tell(answers=question, is_unreachable=is_unreachable)
+        self.tell(answers=question)
 
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
 
         A peer of an earlier release is not asked: then the result is True.
         """
-        self._is_unreachable_there = False
         if not self._said("ack"):
             return True
         question = self._questions = self._questions + 1
@@ -140,7 +137,7 @@ class FailoverCheck:
         """What the peer has said over the present connection; "" if nothing."""
         peer = self._agent.peer
         is_current = peer.control is not None and self._heard_in_session == peer.session
-        return str(self._heard.get(field, "")) if is_current else ""
+        return str(self._heard.get(field) or "") if is_current else ""
 
     @property
     def _peer(self) -> str:
@@ -155,6 +152,11 @@ class FailoverCheck:
     def peer_fault(self) -> str:
         """Why the arbiter would not grant the peer's claim; "" if nothing is known."""
         return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
+
+    @property
+    def is_peer_copy_unreachable(self) -> bool:
+        """The peer says that its file system takes no changes: see `why_unreachable`."""
+        return bool(self._said("is_unreachable"))
 
     def trouble(self) -> str:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
@@ -181,7 +183,7 @@ class FailoverCheck:
         """Raise Refused if the peer could not be promoted. This node's own way to the arbiter does not matter."""
         if not await self._ask():
             raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
-        if self._is_unreachable_there:
+        if self.is_peer_copy_unreachable:
             cause = f"the file system of {self._peer} is read-only or has shut down, so programs could not write there"
             raise Refused("swap", cause, f"This node stays primary. `status` on {self._peer} says what to do")
         if self.peer_fault:

@@ -12,9 +12,9 @@ Messages between the two agents, beside those of the core. The field `KIND` name
                        answer     it has ended, or failed with an `error`
                        asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
                        takes-over this node has the clients, disconnects, and wants to be primary
-    both ways          register   this node's arbiter (`place`), its `ack`, and why a claim would fail (`fault`)
+    both ways          register   this node's arbiter (`place`), its `ack`, why a claim would fail (`fault`), and
+                                  whether its file system takes no changes (`is_unreachable`)
                        old-application  whether a module's application may still run on this node (`may_run`)
-                       unreachable  whether this node's file system takes no changes (`is_so`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
 runs on either node: the node that runs it then sends the messages "from the primary".

@@ -137,7 +137,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
-    if agent.peer.has_unreachable_copy and not agent.hanging_disk:
+    if agent.failover.is_peer_copy_unreachable and not agent.hanging_disk:
         step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
         return f"the copy of {peer} cannot serve until its file system is mended", step
     return None
@@ -160,9 +160,11 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     found = agent.resync.last_verify.trouble(in_sync=in_sync)
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
     of_failover = "" if agent.questions.silence() else agent.failover.trouble()
+    of_secondary = _secondarys_disk_trouble(agent)
+    troubles = of_disk or _trouble(agent, connected=connected), of_secondary, found, of_failover
     return {
-        "trouble": ". Also, ".join(filter(None, (of_disk or _trouble(agent, connected=connected), found, of_failover))),
-        "has_disk_trouble": bool(of_disk or found),
+        "trouble": ". Also, ".join(filter(None, troubles)),
+        "has_disk_trouble": bool(of_disk or of_secondary or found),
         "has_failover_trouble": bool(of_failover),
         "disk_hangs": bool(agent.hanging_disk),
     }
@@ -200,6 +202,17 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
         )
     return _peers_hanging_disk(agent)
+
+
+def _secondarys_disk_trouble(agent: Agent) -> str:
+    """Why the secondary's disk takes no writes; "" if nothing is known."""
+    config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
+    if is_primary and agent.failover.is_peer_copy_unreachable:
+        return (
+            f"the file system of node {config.other} is read-only or has shut down, so that node cannot take over. "
+            f"`farmctl mirror status {config.name}` there says how to mend it"
+        )
+    return ""
 
 
 def _peers_hanging_disk(agent: Agent) -> str:

@@ -136,7 +136,6 @@ class _Peer:
     """What an agent needs of `MirrorPeer`."""
 
     barred = trouble = ""
-    has_unreachable_copy = False
 
     def __init__(self, server: Server) -> None:
         self._server, self._copy = server, server.copy
