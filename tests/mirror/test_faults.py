@@ -430,6 +430,8 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         slow = "changes wait for room"
         one.wait("told of it", lambda status: any(slow in each["text"] for each in status["events"]))
         assert {event["type"] for event in one.status()["events"] if slow in event["text"]} == {"mirror.peer-slow"}
+        for node in nodes.nodes:
+            assert node.wait("naming it", lambda status: "is full. Writes that" in status["trouble"], 5)["in_sync"]
         writer.join(60)
         one.wait(
             "careful",

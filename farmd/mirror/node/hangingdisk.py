@@ -16,7 +16,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.deadlock import SERVING, threads_of
 from farmd.mirror.protocol.events import DiskHangs
 
-_PEER_TIMEOUTS = 3
+PEER_TIMEOUTS = 3
 """A disk hangs after this many `peer_timeout_s`. A primary gives its peer's disk as long."""
 HANDOVER_PEER_TIMEOUTS = 36
 """The primary hands over after this many: 180 s. Linux gives a lost iSCSI path 120 s to come back."""
@@ -43,7 +43,7 @@ class DiskWaits:
 async def watch_for_hanging_disk(agent: Agent) -> None:
     """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
     waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
-    limit_s = _PEER_TIMEOUTS * timeout_s
+    limit_s = PEER_TIMEOUTS * timeout_s
     while True:
         await asyncio.sleep(1)
         if primary.has_leftover:

@@ -15,7 +15,7 @@ from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unreachable
-from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS
+from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
@@ -160,7 +160,7 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     found = agent.resync.last_verify.trouble(in_sync=in_sync)
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
     of_failover = "" if agent.questions.silence() else agent.failover.trouble()
-    of_secondary = _secondarys_disk_trouble(agent)
+    of_secondary = _secondarys_disk_trouble(agent, in_sync=in_sync)
     troubles = of_disk or _trouble(agent, connected=connected), of_secondary, found, of_failover
     return {
         "trouble": ". Also, ".join(filter(None, troubles)),
@@ -204,13 +204,21 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     return _peers_hanging_disk(agent)
 
 
-def _secondarys_disk_trouble(agent: Agent) -> str:
+def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """Why the secondary's disk takes no writes; "" if nothing is known."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
     if is_primary and agent.failover.is_peer_copy_unreachable:
         return (
             f"the file system of node {config.other} is read-only or has shut down, so that node cannot take over. "
             f"`farmctl mirror status {config.name}` there says how to mend it"
+        )
+    # Once the primary has gone on alone, the core's sentence names the full disk.
+    secondary = agent.peer.hello if is_primary else agent.core.status()
+    if in_sync and secondary is not None and secondary.full:
+        return (
+            f"the disk of node {config.other if is_primary else config.node} is full. Writes that find no room on it "
+            f"wait for up to {PEER_TIMEOUTS * config.peer_timeout_s:g} s, and then the primary goes on alone. "
+            "Make room on that disk"
         )
     return ""
 
