@@ -185,7 +185,7 @@ def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
     ("record", "text"),
     [
         (replace(RECORD, consistent=False), "half-synced"),
-        (None, "holds nothing"),
+        (None, "is new or was given up"),
     ],
 )
 def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(record: MirrorRecord | None, text: str) -> None:
@@ -719,6 +719,18 @@ def test_the_side_given_up_becomes_a_blank_target() -> None:
 
     assert (node.record.generation, node.record.consistent, node.record.history) == (BLANK, False, ())
     assert "Demote this node first" in _refusal(_primary().handle(0, Ordered(GiveUp())))
+
+
+def test_two_copies_that_were_given_up_are_not_called_empty() -> None:
+    node = _node()
+    node.handle(0, Ordered(GiveUp()))
+    node.handle(0, PeerConnected(1))
+    node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
+
+    assert node.status().why == (
+        "this copy is new or was given up, so its files do not count; nor do those of node 2: "
+        "promote the node with the right files with --accept first"
+    )
 
 
 def test_a_copy_that_follows_the_primary_is_not_told_to_demote_before_it_is_given_up() -> None:

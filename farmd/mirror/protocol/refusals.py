@@ -134,7 +134,7 @@ def differs(state: MirrorState) -> Refused:
 
 
 def blank(state: MirrorState) -> Refused:
-    """This copy holds nothing of the mirror yet."""
+    """This copy is new, or was given up."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
         return Refused(
             "promote",
@@ -144,7 +144,7 @@ def blank(state: MirrorState) -> Refused:
         )
     return Refused(
         "promote",
-        "this copy holds nothing of the mirror yet",
+        "this copy is new or was given up, so its files do not count",
         f"If {state.peer_name} has the right files, promote it. Only if the files here are right, promote this node",
         Accept.FIRST.word,
     )
@@ -155,7 +155,7 @@ def peer_has_data(state: MirrorState) -> Refused:
     peer = state.peer_name
     return Refused(
         "promote",
-        f"this copy holds nothing of the mirror yet, and {peer} has the mirror's data",
+        f"this copy is new or was given up, and {peer} has the mirror's data",
         f"Promote {peer}. To replace that data with the files of this node, first run {GIVE_UP} on {peer}.",
     )
 

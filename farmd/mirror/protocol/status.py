@@ -102,7 +102,7 @@ def _why(state: MirrorState) -> str:
     if state.record.half_synced:
         return _why_half_synced(state)
     if not state.record.consistent:
-        return f"this copy holds nothing of the mirror yet; {_how_to_fill(state)}"
+        return f"this copy is new or was given up, so its files do not count; {_how_to_fill(state)}"
     if state.session is None and (state.newer_peer or state.is_restored):
         return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs"
     if state.session is None:
@@ -149,9 +149,9 @@ def _how_to_fill(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
     first = "promote the node with the right files with --accept first"
     if theirs is None:
-        return f"{peer} is not connected: start it, unless it runs. If the mirror is new, {first}"
+        return f"{peer} is not connected: start it, unless it runs. If its files do not count either, {first}"
     if theirs.generation == BLANK:
-        return f"nor does that of {peer}: {first}"
+        return f"nor do those of {peer}: {first}"
     return f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}"
 
 
