@@ -21,6 +21,9 @@ from farmd.mirror.datapath.directories import cover_all, note_unwatched
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
+from farmd.mirror.protocol.generation import Generation
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.nodes import NodeId
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import unmount
 from tests.mirror.writing import until
@@ -560,6 +563,26 @@ def test_a_mirror_that_is_removed_leaves_an_ordinary_directory() -> None:
         assert (two.places["data"] / "table").read_text() == "rows"
         assert not (two.state / "m").exists()
         assert not is_covered(two.places["data"])
+
+
+def test_removing_the_package_warns_of_a_half_synced_copy(tmp_path: Path) -> None:
+    mirrors, me = tmp_path / "var/lib/farmd/mirrors", NodeId(1)
+    for name in ("mixed", "whole"):
+        (mirrors / name).mkdir(parents=True)
+        directories = (Directory(f"/srv/{name}"),)
+        config = MirrorConfig(name, "00" * 16, 1, directories, "192.0.2.1:7800", "192.0.2.2:7800")
+        (mirrors / name / FILE).write_text(as_text(config))
+        record = MirrorRecord(bytes(16), me, Generation(1, 1), consistent=name == "whole", peer_stale=True)
+        (mirrors / name / "record").write_bytes(encode_slot(record, 0))
+    script = (Path(__file__).parents[2] / "packaging/debian/farmd.prerm").read_text()
+    for place in ("/var/lib/farmd", "/etc/farmd", "/run/"):
+        script = script.replace(place, f"{tmp_path}{place}")
+    script = script.replace("/usr/lib/farmd/bin/python3", sys.executable).replace("py3clean", "true")
+
+    done = subprocess.run(["sh", "-c", script, "prerm", "remove"], capture_output=True, text=True, check=True)
+
+    (warning,) = done.stderr.splitlines()
+    assert "no longer hides /srv/mixed from programs. Warning: this copy is half-synced" in warning
 
 
 def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Path) -> None:
