@@ -193,18 +193,24 @@ def test_a_primary_whose_only_disk_answers_nothing_hands_over(tmp_path: Path, op
 
 
 SLOW_SEARCH = """
-import time
+import asyncio, time
+from farmd.mirror.node.child import ChildProcess
 from farmd.mirror.node.nodejournal import NodeJournal
 
 def paths_that_differ(journal, root, search=NodeJournal.paths_that_differ):
     time.sleep(8)
     return search(journal, root)
 
-NodeJournal.paths_that_differ = paths_that_differ
+async def do(child, verb, *fds, do=ChildProcess.do, **order):
+    answer, _ = await asyncio.gather(do(child, verb, *fds, **order), asyncio.sleep(2.5 * (verb == "confine")))
+    return answer
+
+NodeJournal.paths_that_differ, ChildProcess.do = paths_that_differ, do
 """
 
 
 def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp_path: Path) -> None:
+    """Its receiving process starts slowly, too, as on a busy server."""
     with mutated(tmp_path, SLOW_SEARCH), TwoNodes("hss") as nodes:
         one, two = nodes.nodes
         begin(nodes)

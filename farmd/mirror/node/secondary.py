@@ -284,8 +284,9 @@ class SecondarySide:
 
         async def begin() -> None:
             await self._end_replaced()
-            child = await self._receiver(changes=True)
+            # Search first, while the child starts. One after the other, they may outlast the primary's TLS handshake.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as bitmap:
+                child = await self._receiver(changes=True)
                 order = {"root": self._root} | self._common_arguments(message["token"])
                 await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
 
