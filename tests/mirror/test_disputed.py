@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 
 import pytest
 
 from farmd.daemon.mirrorproblems import mirror_problems
 from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -61,3 +63,18 @@ def test_swap_and_repair_mend_the_old_primary() -> None:
         two.ctl("verify", "--repair")
         assert (one.data / "table").read_text() == "right"
         equal(nodes, two)
+
+
+def test_a_resync_mends_a_difference_that_only_the_disk_has() -> None:
+    with TwoNodes("dsd", disks={2: "128M"}) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.data / "table", right := os.urandom(4096))
+        with (nodes.base / "disk2").open("r+b") as disk:
+            disk.seek(disk.read().index(right))
+            disk.write(b"rotten")
+        one.ctl("verify", code=3)
+        assert (two.data / "table").read_bytes() == right, "the page cache must still have the good version"
+        one.ctl("resync", "--no-wait")
+        one.wait("rid of the finding", lambda status: status["in_sync"] and not status["trouble"])
+        equal(nodes, one)
