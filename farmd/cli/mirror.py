@@ -343,14 +343,14 @@ def verify(
         cause = f"{differ}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             step = (
-                f"Do not resync: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
-                f", see `dmesg` here, and then run `farmctl mirror verify {name} --repair` there"
+                f"Do not resync here: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
+                f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
             )
             raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
         step = (
             "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
-            "If the secondary's is right, `swap` first. "
-            f"Then run `farmctl mirror verify {name} --repair` on the primary: it overwrites the secondary's"
+            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
+            f"If the secondary's is right, `swap`, and run `farmctl mirror resync {name}` on the new primary"
         )
         if result["counters"]["errors"]:
             step = (

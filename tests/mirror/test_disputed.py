@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import os
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from farmd.daemon.mirrorproblems import mirror_problems
-from tests.mirror.nodes import TwoNodes, begin, equal
+from tests.mirror.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -53,16 +54,39 @@ def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str
         assert (two.data / "newer").read_text() == "only here"
 
 
-def test_swap_and_repair_mend_the_old_primary() -> None:
-    with TwoNodes("dsw") as nodes:
-        one, two = nodes.nodes
+LATE_RESYNC = """
+import asyncio
+from farmd.mirror.node.resync import Resync
+
+async def run(*arguments, run=Resync.run, **more):
+    await asyncio.sleep(3)
+    await run(*arguments, **more)
+
+Resync.run = run
+"""
+
+
+@pytest.mark.parametrize("orders", [("swap",), ("demote", "promote")], ids=["swap", "demote"])
+def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
+    tmp_path: Path, orders: tuple[str, ...]
+) -> None:
+    """A handover, as by a drain, is no choice of a copy. A program appends to the file before a resync could end."""
+    with mutated(tmp_path, LATE_RESYNC), TwoNodes("dsw") as nodes:
         dispute(nodes)
-        one.ctl("swap")
-        two.wait("leading", lambda status: status["role"] == "primary" and status["in_sync"])
-        assert (one.data / "table").read_text() == "wrong", "a handover, as by a drain, is no choice of a copy"
-        two.ctl("verify", "--repair")
-        assert (one.data / "table").read_text() == "right"
-        equal(nodes, two)
+        primary, other = (nodes.two, nodes.one) if "swap" in orders else nodes.nodes
+        version = (other.data / "table").read_text()
+        for order in orders:
+            nodes.one.ctl(order)
+        primary.wait("primary", lambda status: status["role"] == "primary")
+        with (primary.data / "table").open("a") as file:
+            file.write("!")
+        status = primary.wait("through", lambda status: status["in_sync"] or status["resync_halted"])
+
+        assert (other.data / "table").read_text() == version
+        assert "`farmctl mirror resync m`" in status["why"]
+        other.wait("pointing there", lambda status: "is primary and goes on without this copy" in status["why"])
+        primary.ctl("resync", "--no-wait")
+        equal(nodes, primary)
 
 
 def test_a_resync_mends_a_difference_that_only_the_disk_has() -> None:

@@ -198,7 +198,8 @@ def test_people_are_told_why_no_snapshot_could_be_made() -> None:
         assert ["Invalid argument" in text for text in snapshot_events(two)] == [True]
 
 
-def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
+@pytest.mark.parametrize("obeys", [True, False])
+def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) -> None:
     """Btrfs answers EIO for a block with a wrong checksum."""
     with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
         one, two = nodes.nodes
@@ -222,6 +223,13 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node() -> None:
         assert "`farmctl mirror swap m`" in said
         verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
         assert verdicts == ["1 names could not be compared; of the others, 0 differences"]
+        if obeys:
+            one.ctl("swap")
+            two.wait("leading", lambda status: status["role"] == "primary")
+            two.ctl("resync", "--no-wait")
+            two.wait("rid of the finding", lambda status: status["in_sync"] and not status["trouble"])
+            equal(nodes, two)
+            return
 
         error = one.ctl("resync", code=3)["stderr"].partition("resync of m")[2]
         assert "the first is table" in error

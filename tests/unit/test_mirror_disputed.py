@@ -3,20 +3,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
-from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import FarmError
 from farmd.mirror.protocol.events import CopiesDisputed, DiskSpace, Event, Ordered, PeerConnected, PeerLost, PeerSaid
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.messages import BecomeTarget
 from farmd.mirror.protocol.orders import ResyncOrder
 from tests.unit.test_mirror_core import PEER, _primary, _said, _synced
-from tests.unit.test_mirror_node import _agent
 
 FOUND = CopiesDisputed(True)
 
@@ -56,15 +51,3 @@ def test_room_on_a_disk_that_was_full_is_no_order() -> None:
         node.handle(0, event)
 
     assert BecomeTarget not in _said(node.handle(0, DiskSpace(False)))
-
-
-def test_a_resync_that_may_only_use_the_log_does_not_compare_instead(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def story() -> None:
-        resync = _agent(tmp_path).resync
-        monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=AssertionError))
-        with pytest.raises(FarmError, match="would overwrite"):
-            await resync.run(AsyncMock(), 1, only_from_log=True)
-
-    asyncio.run(story())

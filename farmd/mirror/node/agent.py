@@ -321,7 +321,7 @@ class Agent:
 
     async def _resync_peer(self, command: do.StartResync) -> None:
         try:
-            await self.resync.run(self.primary, self._epoch(), only_from_log=command.only_from_log)
+            await self.resync.run(self.primary, self._epoch())
             self.trouble = ""
             self.post(on.ResyncSent(command.session))
         except (OSError, TimeoutError, FarmError) as error:

@@ -162,16 +162,16 @@ class Resync:
         for path in self._receiver_folder.glob("checksum*"):
             path.unlink()
 
-    async def run(self, primary: PrimarySide, epoch: int, *, only_from_log: bool = False) -> None:
+    async def run(self, primary: PrimarySide, epoch: int) -> None:
         """Make the peer equal and attach it: from the activity log if possible, else by comparing everything."""
         try:
-            await self._make_equal(primary, epoch, only_from_log=only_from_log)
+            await self._make_equal(primary, epoch)
         except FarmError as error:
             self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
             raise
         self.failures_for_room = 0
 
-    async def _make_equal(self, primary: PrimarySide, epoch: int, *, only_from_log: bool) -> None:
+    async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
         self.last_verify.remind_peer()  # A resync from the log does not mend what a verify has found.
         if not await primary.log_says_everything():
@@ -184,9 +184,6 @@ class Resync:
                 # target then expects the old one to end. Otherwise it takes that end for a failure of the comparison.
                 self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
-        if only_from_log:
-            cause = "comparing everything would overwrite what the last verify found different"
-            raise FarmError("resync", cause, "See `farmctl mirror status` on the primary")
         await self._by_comparing(primary, epoch)
 
     async def _from_log(self, primary: PrimarySide, epoch: int) -> None:

@@ -134,8 +134,6 @@ class StartResync:
     """Send the peer what it lacks, then every new change. Event: ResyncSent, when the peer has caught up."""
 
     session: int
-    only_from_log: bool = False
-    """Fail rather than compare everything: that would overwrite what a verify has found different."""
 
 
 @dataclass(frozen=True, slots=True)

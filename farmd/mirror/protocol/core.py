@@ -239,7 +239,7 @@ class MirrorCore:
     def _on_lost(self, now_ns: int) -> None:
         state = self._state
         state.session = state.peer_hello = state.sent_hello = state.tally_goal = None
-        state.handed_over = state.was_in_sync = False
+        state.handed_over = False
         state.peer_due_ns = FAR_NS
         target.on_lost(state)
         if state.phase is MirrorPhase.PRIMARY:

@@ -32,7 +32,9 @@ def why_no_resync(state: MirrorState) -> str:
             "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
-    if _may_destroy_good_copy(state):
+    if state.is_disputed and not (theirs is not None and _is_given_up(theirs)):
+        # Also after a planned change of roles. The logs then name only what programs change until the resync ends, but
+        # it sends whole blocks, and a renamed file whole.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
             "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
@@ -49,18 +51,6 @@ def why_no_resync(state: MirrorState) -> str:
             "here instead, run `farmctl mirror resync NAME` here: it removes them there, too"
         )
     return ""
-
-
-def _may_destroy_good_copy(state: MirrorState) -> bool:
-    """Whether a resync may overwrite what a verify has found different, before a person has chosen the right copy.
-
-    The resync after a planned change of roles is allowed: the activity logs name only what programs change meanwhile.
-    """
-    theirs = state.peer_hello
-    if not state.is_disputed or theirs is None:
-        return state.is_disputed
-    is_planned = state.was_in_sync and state.log_usable and theirs.log_usable and theirs.consistent
-    return not (is_planned and not theirs.touched) and not _is_given_up(theirs)
 
 
 def _is_given_up(theirs: Hello) -> bool:
@@ -133,7 +123,7 @@ def on_ready(state: MirrorState) -> None:
     if state.peer_sync is PeerSync.ASKED and state.session is not None:
         state.peer_sync = PeerSync.COPYING
         state.peer_due_ns = FAR_NS
-        state.out.append(StartResync(state.session, only_from_log=state.is_disputed))
+        state.out.append(StartResync(state.session))
 
 
 def on_sent(state: MirrorState, now_ns: int) -> None:
@@ -166,7 +156,6 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
         return
     is_resynced = state.record.peer_stale  # else the peer was in sync already, and only confirms that
     state.peer_sync, state.peer_due_ns, state.step_down_at_ns = PeerSync.SYNCED, FAR_NS, FAR_NS
-    state.was_in_sync = True
     state.persist(bases=frozenset(), peer_stale=False)
     if is_resynced:
         state.publish(

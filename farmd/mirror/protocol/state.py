@@ -159,8 +159,6 @@ class MirrorState:
     """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
     is_disputed: bool = False
     """A verify has found differences, and either copy may be the only good one. See `source.why_no_resync`."""
-    was_in_sync: bool = False
-    """The copies have been in sync over the present connection. So neither node has crashed or failed since."""
     disk_hangs: bool = False
     """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
     is_touched: bool = False

@@ -64,7 +64,7 @@ def on_flushed(state: MirrorState) -> None:
     )
     state.out.append(ClearActivityLog())
     state.log_usable, state.missed_no_writes, state.disk_failed = True, True, False
-    state.is_touched, state.was_in_sync = False, True
+    state.is_touched = False
     state.send(Consistent(done.generation))
     if state.phase is MirrorPhase.TARGET:
         state.phase = MirrorPhase.SECONDARY
