@@ -145,7 +145,7 @@ def cover(
     would be on this server only. When this node is primary, the mirror is mounted above the cover.
 
     If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only for
-    mirrors that you had stopped.
+    mirrors that did not run when the server began to shut down.
     """
     from farmd.mirror.datapath.directories import cover_all, note_unwatched
 

@@ -17,7 +17,7 @@ from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig,
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
-from farmd.mirror.datapath.directories import cover_all, note_unwatched
+from farmd.mirror.datapath.directories import UNWATCHED, cover_all, note_unwatched
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
@@ -183,6 +183,42 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
         two.ctl("start")
         equal(nodes)
         assert one.status()["last_resync"]["plan"] == plan
+
+
+SYSTEMD_HAS_JOBS = """
+import sys
+from farmd.config import mirrorfile
+from farmd.mirror.node import shutdown
+if "farmd.mirror.node" in sys.orig_argv:  # Only for the agent: farmd would start a wanted mirror again.
+    mirrorfile.WANTED = mirrorfile.FILE
+shutdown._jobs = lambda: {jobs}
+"""
+
+
+@pytest.mark.parametrize("jobs", [{}, {"shutdown.target": False}], ids=["systemctl stop", "shutdown"])
+def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
+    tmp_path: Path, jobs: dict[str, bool]
+) -> None:
+    """As for `fsck`: farmd and the agent are stopped, and the mirror is still wanted."""
+    with mutated(tmp_path, SYSTEMD_HAS_JOBS.format(jobs=jobs)), TwoNodes("mcu") as nodes:
+        two, folder = nodes.two, nodes.two.state / "m"
+
+        def compares_after_boot() -> bool:
+            two.uncover()
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(mirrorfile, "WANTED", FILE)
+                patch.setattr(covers, "boot_id", lambda: "the next boot")
+                note_unwatched(two.state, at_boot=True)
+            assert [error for _, error in cover_all(two.state)] == [None]
+            return FlagFile(folder / MUST_COMPARE_ALL).is_set
+
+        begin(nodes)
+        two.ctl("stop")
+        assert compares_after_boot() != bool(jobs)
+        assert compares_after_boot(), "no agent has run between these two boots"
+        two.ctl("start")
+        equal(nodes)
+        assert not (folder / UNWATCHED).exists()
 
 
 def test_the_command_that_covers_notes_a_missing_cover() -> None:

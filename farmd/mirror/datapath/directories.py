@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base import btrfs
+from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.handles import scoped
 from farmd.config import mirrorfile
@@ -25,6 +26,12 @@ from farmd.mirror.datapath.kernelmounts import abort, layers, remove_dead, top
 
 POINT = "mount"
 """The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
+UNWATCHED = "unwatched"
+"""A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
+
+The cover at boot makes it, and so does an agent that ends outside a shutdown. The next agent checks the covers, and
+removes it.
+"""
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
@@ -58,17 +65,30 @@ def note_unwatched(state: Path, *, at_boot: bool) -> None:
 
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
-    At boot no directory has a cover yet. Then only the mirrors that were stopped count: no agent has watched them.
+    At boot no directory has a cover yet. Then only the mirrors count that no agent has watched until the server went
+    down: those that were stopped, and those with the file UNWATCHED.
     `at_boot` may be untrue, as after `systemctl restart farm-cover`; an earlier cover shows that.
     """
     for record in state.glob("*/record"):
         folder = record.parent
-        if at_boot and (folder / mirrorfile.WANTED).exists() and not covers.had_cover(folder):
+        was_watched = (folder / mirrorfile.WANTED).exists() and not (folder / UNWATCHED).exists()
+        if at_boot and was_watched and not covers.had_cover(folder):
+            note_watching(folder, is_so=False)
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
             if not (found and found.is_blank) and covers.uncovered(mirrorfile.load_or_recall(folder)):
                 FlagFile(folder / MUST_COMPARE_ALL).set()
+
+
+def note_watching(folder: Path, *, is_so: bool) -> None:
+    """Remove or make the file UNWATCHED. A full or failed disk must not keep the caller from its work."""
+    with contextlib.suppress(OSError):
+        if is_so:
+            (folder / UNWATCHED).unlink()
+        else:
+            (folder / UNWATCHED).touch(mode=0o600)
+        sync_folder(folder)
 
 
 def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:

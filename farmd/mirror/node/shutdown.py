@@ -49,6 +49,13 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
             await asyncio.sleep(_LOOK_S)
 
 
+def server_runs_on() -> bool:
+    """Whether systemd says that this is no shutdown; False if there is no systemd, or it does not answer."""
+    with suppress(OSError, subprocess.SubprocessError):
+        return "shutdown.target" not in _jobs()
+    return False
+
+
 def _jobs() -> dict[str, bool]:
     """The units that systemd has a job for, and whether that job runs; else it waits for another."""
     command = ["systemctl", "list-jobs", "--full", "--no-legend"]
