@@ -22,9 +22,9 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.client import Client
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
+from farmd.client import Client
 from farmd.config import farmfile
 from farmd.daemon import main
 from farmd.daemon.supervisor import EngineSupervisor
