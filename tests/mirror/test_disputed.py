@@ -97,8 +97,9 @@ def test_a_resync_mends_a_difference_that_only_the_disk_has() -> None:
         with (nodes.base / "disk2").open("r+b") as disk:
             disk.seek(disk.read().index(right))
             disk.write(b"rotten")
-        one.ctl("verify", code=3)
         assert (two.data / "table").read_bytes() == right, "the page cache must still have the good version"
+        one.ctl("verify", code=3)
         one.ctl("resync", "--no-wait")
         one.wait("rid of the finding", lambda status: status["in_sync"] and not status["trouble"])
+        one.ctl("verify")
         equal(nodes, one)
