@@ -66,8 +66,8 @@ bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct re
 void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
-	// Waits for the thread that reads the stream (threads.c): until it has applied the frames that it has read, or
-	// waits for room on the disk.
+	// The thread that reads the stream (threads.c) holds `applying` while it applies frames. It lets the lock go
+	// when it has applied them, or while it waits for room on the disk. So taking the lock waits for that.
 	if (ms) {
 		HOLD_LOCK(&applying);
 	}

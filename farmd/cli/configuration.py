@@ -36,7 +36,8 @@ FileArgument = Annotated[
 AloneOption = Annotated[
     bool,
     typer.Option(
-        "--alone", help="Even if most servers cannot be reached; if somebody changes them too, the later change wins"
+        "--alone",
+        help="Even if most servers cannot be reached. If they get a change too, the later change wins",
     ),
 ]
 
@@ -128,7 +129,7 @@ def _text(file: Path | None) -> str | None:
 
 
 def patient_client(session: Session) -> Client:
-    """farmd, with the patience that a check on all servers takes."""
+    """A client of farmd that waits long enough for all servers to check the files."""
     return replace(session, timeout_s=max(session.timeout_s, _CHECK_S)).client()
 
 
@@ -149,7 +150,7 @@ def _progress(what: str) -> Iterator[None]:
 
 
 def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
-    """Make the next revision, wait until it is in force here, and say so. Its number."""
+    """Make the next revision, wait until it is in force here, and say so. Returns the revision's number."""
     with _progress("the servers to agree"):
         answer = _order(patient_client(session), wanted)
     if not session.json and not is_quiet:
@@ -163,7 +164,7 @@ def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
         return made
     if confirm_s := wanted.get("confirm_s"):
         done = f"revision {made} is taken back soon unless you run `farmctl confirm`"
-        wait_for_voters(session, done, confirm_s / 4)  # People need the rest to confirm.
+        wait_for_voters(session, done, confirm_s / 4)  # Leave most of the time for `farmctl confirm`.
     else:
         wait_for_voters(session, f"the servers use revision {made}")
     if session.json:
@@ -180,9 +181,10 @@ def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
     try:
         return client.change_configuration(**wanted)
     except AnswerLost:
-        if wanted.keys() & {"remove", "keys"}:  # These cannot be ordered twice. Their commands may be run again.
+        # Do not repeat an order that removes a server or changes keys. A person may run the command again.
+        if wanted.keys() & {"remove", "keys"}:
             raise
-    if wanted.get("confirm_s"):  # While the change waits for its confirmation, farmd would refuse it.
+    if wanted.get("confirm_s"):  # If farmd took the first order, it would refuse a second until that is confirmed.
         answer = client.compare_configuration(farm_toml=wanted["farm_toml"])
         if not answer.data["difference"]:
             return replace(answer, data=answer.data | {"text": f"revision {answer.data['revision']} has these files"})
@@ -190,7 +192,7 @@ def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
 
 
 def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
-    """How things stand `now` with revision `made`. Its time for a confirmation began before it came into force."""
+    """Say what has become of revision `made`, and how much time is left to confirm it. `now` is farmd's answer."""
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
@@ -210,7 +212,7 @@ def _undoing(difference: str, left_s: int) -> str:
 
 
 def wait_in_force(session: Session, made: int) -> Mapping[str, Any]:
-    """Wait until revision `made` is in force here; farmd starts again meanwhile. Returns its configuration then."""
+    """Wait until revision `made` is in force here; farmd starts again meanwhile. Returns farmd's configuration."""
     now: Mapping[str, Any] = {}
 
     def is_settled() -> bool:
@@ -236,7 +238,8 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
                 try:
                     if why := there.client().configuration().data.get("why_behind"):
                         reasons.append(f"on {member['name']} {why}")
-                except (DaemonUnreachable, PeerError, TimedOut):  # Its engine is heard, so the farm waits for it.
+                except (DaemonUnreachable, PeerError, TimedOut):
+                    # That server's engine still sends heartbeats, so the farm waits for its farmd.
                     mute.append(member["name"])
     if reasons:
         return TimedOut(
@@ -249,7 +252,10 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
 
 
 def wait_for_voters(session: Session, done: str, most_s: float = math.inf) -> None:
-    """Wait until the voters of farm.toml are in force, unless most of them are away. `done` says what is so already."""
+    """Wait until the voters of farm.toml are in force, unless most of them are away.
+
+    `done` says what has succeeded already; the error for a timeout begins with it.
+    """
     waiting: ProblemData | None = None
 
     def has_ended() -> bool:

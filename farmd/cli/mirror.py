@@ -147,9 +147,9 @@ def cover(
     If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only for
     mirrors that did not run when the server began to shut down.
     """
-    from farmd.mirror.datapath.directories import cover_all, note_unwatched
+    from farmd.mirror.datapath.directories import cover_all, distrust_uncovered_copies
 
-    note_unwatched(state.resolve(), at_boot=at_boot)
+    distrust_uncovered_copies(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From a node's sockets and UDP sessions to the numbers of a drain: connections left, and held buckets that nobody
-needs any more."""
+"""Counts the connections that a drain waits for, and finds the held buckets that have no connection left."""
 
 from __future__ import annotations
 
@@ -12,20 +11,20 @@ from farmd.model.planes import Planes
 from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
 
 Hash = Callable[[bytes, Affinity, Address, int], int]
-"""`bucket_of`: the model's, or the same in C."""
+"""The type of `bucket_of`, which hashes a client into a bucket. It exists in `farmd.model` and in C."""
 
 
 @dataclass(frozen=True, slots=True)
 class Census:
-    """What one look at the socket table says."""
+    """A count of this node's connections at one moment: TCP sockets, UDP sessions, and what NAT passes on."""
 
     established: int
-    """Connections to VIPs whose packets are accepted here, without those in TIME-WAIT."""
+    """The connections and UDP sessions whose packets this node accepts. Sockets in TIME-WAIT do not count."""
     held: int
     """The established connections whose bucket has moved to another node. A drain waits for them."""
     forgettable: tuple[int, ...]
     """By group: held buckets without any connection left, as a plane."""
-    whole: bool = True
+    is_complete: bool = True
     """False: there may be UDP sessions that have not been heard since their buckets moved."""
 
 
@@ -41,9 +40,9 @@ def take_census(
 ) -> Census:
     """Place every socket in its bucket and compare that with the planes.
 
-    `sessions`: group and bucket of each UDP session that was heard lately. `heard_all`: the buckets moved so long ago
-    that `sessions` is complete. Until then, no bucket of a group with sessions is forgettable. `sockets` are TCP only,
-    so the last argument of `bucket_of` is always a port.
+    `sockets` are TCP only. `sessions` has the group and the bucket of each recent UDP session, and of each connection
+    that NAT passes on. `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
+    Without `heard_all`, no bucket is forgettable in a group whose rules allow UDP sessions.
 
     A socket in TIME-WAIT keeps no bucket: its client can only repeat its FIN, and a reset then does no harm. Holding
     the bucket would do harm. It would stay `fresh` at its owner, which then leaves unknown segments unanswered. Clients
@@ -73,19 +72,20 @@ def take_census(
         0 if group in silent else plane.held & ~bits
         for group, (plane, bits) in enumerate(zip(planes, needed, strict=True))
     )
-    return Census(established, held, forgettable, whole=not silent)
+    return Census(established, held, forgettable, is_complete=not silent)
 
 
-def without_ended(
+def choose_sessions(
     noted: Iterable[tuple[int, int]],
     tracked: Iterable[tuple[int, int]],
     rules: Sequence[Rule],
     planes: Sequence[Planes],
 ) -> list[tuple[int, int]]:
-    """The `sessions` of a census while buckets move: what the filter has `noted`, or the kernel has `tracked`.
+    """Choose for each bucket which list a census counts: what the filter has `noted`, or the kernel has `tracked`.
 
-    The filter notes the SYN of each connection that NAT passes on, but not its end. Its notes count only where they are
-    needed: a held bucket must not be given up too early, and the kernel's list has no UDP sessions.
+    The filter notes the SYN of each connection that NAT passes on, but not its end. So `tracked` counts, except in two
+    cases. For a held bucket `noted` counts, so that the node does not give the bucket up too early. For a group with
+    UDP sessions `noted` counts, because the kernel's list has no UDP sessions.
     """
     with_udp = {rule.group for rule in rules if rule.has_sessions}
 

@@ -11,7 +11,7 @@ from farmd.base.waiting import is_set_within, to_next
 from farmd.cluster.engine.natwatch import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.daemon.connections import Census, count_behind_balancer, take_census, without_ended
+from farmd.daemon.connections import Census, choose_sessions, count_behind_balancer, take_census
 from farmd.daemon.oldconnections import OldConnections
 from farmd.daemon.part import Part
 from farmd.daemon.supervisor import EngineSupervisor
@@ -74,7 +74,7 @@ class SocketCensus(Part):
         census = await self.take(report)
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
-        if census.established or census.whole:  # Report zero connections only when that is certain.
+        if census.established or census.is_complete:  # Report zero connections only when that is certain.
             await self._engine.ask("connections", established=census.established, held=census.held, ballot=ballot)
         if any(census.forgettable):
             # No SYN passes in a held bucket, so an empty one stays empty.
@@ -94,7 +94,7 @@ class SocketCensus(Part):
         if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
             self._nat.look(report.view.ballot, report.at_ns)
             noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
-            heard = without_ended(noted, self._nat.found, config.rules, report.planes)
+            heard = choose_sessions(noted, self._nat.found, config.rules, report.planes)
         else:
             heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS

@@ -17,7 +17,7 @@ from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig,
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
-from farmd.mirror.datapath.directories import UNWATCHED, cover_all, note_unwatched
+from farmd.mirror.datapath.directories import UNWATCHED, cover_all, distrust_uncovered_copies
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import is_ours, layers, mounted_in
 from farmd.mirror.datapath.removal import remove
@@ -178,7 +178,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
                 patch.setattr(mirrorfile, "WANTED", FILE)
             if how != "no real boot":
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
-            note_unwatched(two.state, at_boot=how != "by hand")
+            distrust_uncovered_copies(two.state, at_boot=how != "by hand")
         assert [error for _, error in cover_all(two.state)] == [None]
         two.ctl("start")
         equal(nodes)
@@ -208,7 +208,7 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(mirrorfile, "WANTED", FILE)
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
-                note_unwatched(two.state, at_boot=True)
+                distrust_uncovered_copies(two.state, at_boot=True)
             assert [error for _, error in cover_all(two.state)] == [None]
             return FlagFile(folder / MUST_COMPARE_ALL).is_set
 

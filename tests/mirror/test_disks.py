@@ -284,7 +284,7 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
         assert nodes.two.ctl("status", "--check", code=3)["in_sync"]
 
         trouble = nodes.one.wait("told of it", lambda status: status["has_disk_trouble"], 10)["trouble"]
-        assert "the file system of the peer (10.93.0.2) is read-only or has shut down" in trouble
+        assert "the file system of the peer (10.93.0.2) takes no changes" in trouble
         assert "`farmctl mirror status m` there" in trouble
         assert trouble in str(nodes.one.api().status().data["problems"])
         subprocess.run(["mount", "-o", "remount,rw", nodes.two.second], check=True)
@@ -296,7 +296,7 @@ def test_no_swap_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
         one, two = nodes.nodes
         begin(nodes)
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
-        assert "is read-only or has shut down" in " ".join(one.refused("swap").split())
+        assert "takes no changes" in " ".join(one.refused("swap").split())
         assert one.status()["role"] == "primary"
         assert "may be promoted" not in two.status()["why"]
         subprocess.run(["mount", "-o", "remount,rw", two.second], check=True)

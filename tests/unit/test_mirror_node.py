@@ -584,7 +584,7 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_by: str
 ) -> None:
     """Both said only "in sync", and a failover went to the rotten copy."""
-    monkeypatch.setattr("farmd.mirror.node.status.why_unreachable", lambda *_: "")
+    monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "")
 
     async def story() -> None:
         primary, secondary = _agent(tmp_path), _agent(tmp_path)
@@ -704,7 +704,7 @@ def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
 def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_nothing_else(
     monkeypatch: pytest.MonkeyPatch, newer: str, offers_the_peer: bool
 ) -> None:
-    monkeypatch.setattr(nodestatus, "why_unreachable", lambda *_: "")
+    monkeypatch.setattr(nodestatus, "why_unwritable", lambda *_: "")
     agent = MagicMock(journal=MagicMock(is_untrusted=False, bypassed="/srv/db"))
     agent.resync.last_verify.doubts_this_copy.return_value = False
     agent.core.status().newer = newer

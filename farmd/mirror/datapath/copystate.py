@@ -28,7 +28,7 @@ from the disk and made it equal.
 MUST_COMPARE_ALL = "repairing"
 """While this flag is set, the next resync must compare everything.
 
-`directories.note_unwatched` sets it, and so does the agent in four cases:
+`directories.distrust_uncovered_copies` sets it, and so does the agent in four cases:
 
 - during a repair, because no log names half-repaired files;
 - at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;

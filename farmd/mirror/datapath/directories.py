@@ -29,8 +29,8 @@ POINT = "mount"
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
-The cover at boot makes it, and so does an agent that ends outside a shutdown. The next agent checks the covers, and
-removes it.
+`farm-cover.service` makes it at boot, and so does an agent that ends outside a shutdown. The next agent checks the
+covers, and removes it.
 """
 
 
@@ -60,20 +60,21 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
     return fd
 
 
-def note_unwatched(state: Path, *, at_boot: bool) -> None:
+def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
     """Before covering: let each mirror in `state` compare everything if programs could have written to its copy.
 
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
-    At boot no directory has a cover yet. Then only the mirrors count that no agent has watched until the server went
-    down: those that were stopped, and those with the file UNWATCHED.
-    `at_boot` may be untrue, as after `systemctl restart farm-cover`; an earlier cover shows that.
+    At boot no directory has a cover yet, so a missing cover proves nothing. Then only two kinds of mirror compare
+    everything: those that were stopped, and those that have the file UNWATCHED. The others get that file now.
+    `systemctl restart farm-cover` sets `at_boot`, too. So `at_boot` is ignored for a mirror that has had a cover
+    since the server booted.
     """
     for record in state.glob("*/record"):
         folder = record.parent
         was_watched = (folder / mirrorfile.WANTED).exists() and not (folder / UNWATCHED).exists()
         if at_boot and was_watched and not covers.had_cover(folder):
-            note_watching(folder, is_so=False)
+            set_watched(folder, is_so=False)
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
@@ -81,7 +82,7 @@ def note_unwatched(state: Path, *, at_boot: bool) -> None:
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
 
-def note_watching(folder: Path, *, is_so: bool) -> None:
+def set_watched(folder: Path, *, is_so: bool) -> None:
     """Remove or make the file UNWATCHED. A full or failed disk must not keep the caller from its work."""
     with contextlib.suppress(OSError):
         if is_so:
@@ -105,7 +106,7 @@ def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
 
 
 def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
-    """After a failure programs can write to the copy unseen. So the flag BYPASSED makes the next start warn of that."""
+    """Cover one mirror's directories. If that fails, set the flag BYPASSED: programs can write to the copy unseen."""
     try:
         config = mirrorfile.load_or_recall(folder)
     except FarmError:
@@ -123,7 +124,8 @@ def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
 
 def clear(config: MirrorConfig, folder: Path) -> None:
     """Unmount the FUSE mounts of earlier data paths. Covers stay. The caller must hold the agent's lock."""
-    abort(folder / POINT)  # The kernel does that itself only when no thread waits for the disk any more.
+    # The kernel does not abort a killed data path's FUSE connection while one of its threads waits for the disk.
+    abort(folder / POINT)
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
         remove_dead(path)

@@ -18,7 +18,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
-from farmd.mirror.datapath.directories import note_watching
+from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.node import shutdown
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
@@ -51,8 +51,8 @@ async def _run(folder: Path) -> None:
         watch.cancel()
     await server.close()
     shutdown.keep_last_events(folder, server.missed)
-    if os.path.exists(folder / WANTED) and shutdown.server_runs_on():  # noqa: ASYNC240 - the agent ends
-        note_watching(folder, is_so=False)
+    if os.path.exists(folder / WANTED) and shutdown.server_stays_up():  # noqa: ASYNC240 - the agent ends
+        set_watched(folder, is_so=False)
     await running
 
 

@@ -57,7 +57,7 @@ class AgentFiles:
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
         remember(folder, config)
-        directories.note_watching(folder, is_so=True)
+        directories.set_watched(folder, is_so=True)
 
 
 def core_settings(config: MirrorConfig) -> MirrorSettings:

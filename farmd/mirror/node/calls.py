@@ -106,7 +106,7 @@ class AgentCalls:
         if verb == "application-ended":
             # On a primary this report is out of date: the application may have been started again since.
             if self._agent.core.phase is not MirrorPhase.PRIMARY:
-                self._agent.old_application.has_ended()
+                self._agent.old_application.note_end()
             return {"text": _DONE[verb]}
         if verb == "check-swap":
             await self._agent.failover.refuse_swap()

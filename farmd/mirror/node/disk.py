@@ -97,7 +97,7 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
             if error.errno not in (errno.EROFS, errno.EIO):
                 continue
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
-            mend = why_unreachable(config, folder) or _how_to_remount(place)  # as the status says
+            mend = why_unwritable(config, folder) or _how_to_remount(place)  # as the status says
             mend = mend[0].upper() + mend[1:]
             if peer_is_primary:
                 raise Refused("promote", f"node {config.other} is primary", mend) from error
@@ -119,7 +119,7 @@ def why_shut_down(config: MirrorConfig, folder: Path) -> str:
     return ""
 
 
-def why_unreachable(config: MirrorConfig, folder: Path) -> str:
+def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"

@@ -23,7 +23,7 @@ from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
-from farmd.mirror.node.disk import why_unreachable
+from farmd.mirror.node.disk import why_unwritable
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.orders import Accept
@@ -76,8 +76,8 @@ class FailoverCheck:
         if isinstance(arbiter, OperatorArbiter):  # Its register is this node's own, and shows nothing.
             self._note(arbiter, "")
             return None
-        # Take the record before reading the register. A new generation is written to the register first, so the right
-        # register is then never older than `record`.
+        # Take the record before reading the register. A new generation reaches the register before it reaches a record.
+        # So if both nodes share this arbiter, the register that is read below is never older than `record`.
         record = self._agent.core.record
         try:
             register = await arbiter.read()
@@ -103,7 +103,7 @@ class FailoverCheck:
         agent, config = self._agent, self._agent.config
         if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
             with suppress(OSError):  # as for a lack of descriptors: the next message tells
-                more["is_unreachable"] = bool(why_unreachable(config, agent.folder))
+                more["is_unreachable"] = bool(why_unwritable(config, agent.folder))
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
@@ -154,8 +154,8 @@ class FailoverCheck:
         return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
 
     @property
-    def is_peer_copy_unreachable(self) -> bool:
-        """The peer says that its file system takes no changes: see `why_unreachable`."""
+    def is_peer_copy_unwritable(self) -> bool:
+        """The peer says that its file system takes no changes: see `why_unwritable`."""
         return bool(self._said("is_unreachable"))
 
     def trouble(self) -> str:
@@ -180,11 +180,11 @@ class FailoverCheck:
         return ". Also, ".join(found)
 
     async def refuse_swap(self) -> None:
-        """Raise Refused if the peer could not be promoted. This node's own way to the arbiter does not matter."""
+        """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
         if not await self._ask():
             raise Refused("swap", f"{self._peer} does not say whether it could take over", "Try again")
-        if self.is_peer_copy_unreachable:
-            cause = f"the file system of {self._peer} is read-only or has shut down, so programs could not write there"
+        if self.is_peer_copy_unwritable:
+            cause = f"the file system of {self._peer} takes no changes, so programs could not write there"
             raise Refused("swap", cause, f"This node stays primary. `status` on {self._peer} says what to do")
         if self.peer_fault:
             raise Refused("swap", f"nobody would be primary: {self.peer_fault}", "This node stays primary")

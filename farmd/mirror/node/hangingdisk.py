@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
-The agent only looks at the data path's threads in /proc, which costs a write nothing. It tells people soon. The core
+The agent only looks at the data path's threads in /proc, so no write becomes slower. It tells people soon. The core
 hands over much later, because a disk that is frozen for a snapshot, or whose path fails over, answers again.
 
 A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills it, and
@@ -16,8 +16,8 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.deadlock import SERVING, threads_of
 from farmd.mirror.protocol.events import DiskHangs
 
-PEER_TIMEOUTS = 3
-"""A disk hangs after this many `peer_timeout_s`. A primary gives its peer's disk as long."""
+HANG_PEER_TIMEOUTS = 3
+"""A disk counts as hanging after this many `peer_timeout_s`. A primary waits equally long for its peer's disk."""
 HANDOVER_PEER_TIMEOUTS = 36
 """The primary hands over after this many: 180 s. Linux gives a lost iSCSI path 120 s to come back."""
 
@@ -27,7 +27,7 @@ class DiskWaits:
 
     def __init__(self) -> None:
         self._looks: dict[tuple[str, str, str], int] = {}
-        """By the thread's name, id and count of context switches. A disk that answers changes that count."""
+        """Seconds waited, by the thread's name, id and count of context switches. That count rises when it wakes up."""
 
     def look(self, threads: list[dict[str, str]]) -> None:
         """Call this once a second."""
@@ -43,7 +43,7 @@ class DiskWaits:
 async def watch_for_hanging_disk(agent: Agent) -> None:
     """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
     waits, primary, timeout_s = DiskWaits(), agent.primary, agent.config.peer_timeout_s
-    limit_s = PEER_TIMEOUTS * timeout_s
+    limit_s = HANG_PEER_TIMEOUTS * timeout_s
     while True:
         await asyncio.sleep(1)
         if primary.has_leftover:

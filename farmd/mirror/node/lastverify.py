@@ -40,13 +40,16 @@ class LastVerify:
         peer.handlers[_KIND] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
-        """Keep what this primary's verify or full comparison has found, even an unfinished verify. Tell the peer."""
+        """Save what a verify has found, even if it is unfinished, and tell the peer.
+
+        A call without arguments says that the copies are equal.
+        """
         self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
         self._unreadable_on = self._config.node if has_disk_errors else 0
         self._peer.say(self._message())
         try:
             self._save()
-        except OSError as error:  # The peer has the doubted copy, and keeps the finding, too.
+        except OSError as error:  # Go on: the secondary, whose copy is in doubt, saves the finding, too.
             _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
 
     def remind_peer(self) -> None:
@@ -106,10 +109,10 @@ class LastVerify:
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which copy is right: save both versions of these files outside the mirror. "
-            "--repair and resync overwrite the secondary's"
+            "`verify --repair` and `resync` overwrite the secondary's versions"
         )
         if self.differences:
-            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; a handover does not"
+            step += ". Until the copies are equal, `promote` on the secondary needs --accept stale; `swap` does not"
             step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports the event `mirror.no-primary`, once for each time that the peer has been primary.
+"""Publishes the event `mirror.no-primary` once when the peer stops being primary, or is lost while it is primary.
 
 A lost connection alone is no news. Each resync that fails ends the connection, and the primary is back at once.
 """

@@ -40,7 +40,7 @@ class OldApplication:
         elif event is MirrorEventType.RESYNC_STARTED:
             self._tell()
 
-    def has_ended(self) -> None:
+    def note_end(self) -> None:
         """farmd reports that the application on this node has ended. Tell the peer."""
         self.may_run = False
         self._tell()

@@ -22,7 +22,7 @@ from farmd.mirror.protocol.commands import MirrorEventType
 _LOOK_S = 0.2
 _ANSWER_S = 20.0
 _STOP_S = 60
-"""As `TimeoutStopSec` of the agent's unit. The agent has this long for its own end, however long it has waited."""
+"""Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it asks systemd again and again for this time."""
 _LAST_EVENTS = "last-events"
 _KEPT = (MirrorEventType.CUT_OFF, MirrorEventType.RESIGNED)
 """Other events would mislead after a boot: farmd takes them for news of the present agent."""
@@ -49,7 +49,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
             await asyncio.sleep(_LOOK_S)
 
 
-def server_runs_on() -> bool:
+def server_stays_up() -> bool:
     """Whether systemd says that this is no shutdown; False if there is no systemd, or it does not answer."""
     with suppress(OSError, subprocess.SubprocessError):
         return "shutdown.target" not in _jobs()
@@ -71,7 +71,7 @@ def keep_last_events(folder: Path, unheard: Iterable[Message]) -> None:
 
 
 def take_last_events(folder: Path) -> list[Message]:
-    """What the last agent has saved, once."""
+    """Return the events that the previous agent has saved, and delete their file."""
     with suppress(OSError, ValueError):
         text = (folder / _LAST_EVENTS).read_text()
         (folder / _LAST_EVENTS).unlink()

@@ -14,21 +14,21 @@ from farmd.base.clock import utc_of_s
 from farmd.mirror.datapath.covers import copy
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.disk import is_image_full, why_unreachable
-from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, PEER_TIMEOUTS
+from farmd.mirror.node.disk import is_image_full, why_unwritable
+from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
-_LOOK_S = 0.2
+_SNAPSHOT_CHECK_S = 0.2
 _TRIES_FOR_ROOM = 3
 """The status reports a full target after this many failed resyncs. After the first, the target removes its snapshot,
 which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""If a primary is not in sync and its newest generation began for one of these causes, the peer has never had it.
+"""A peer that is not in sync has never had the primary's newest generation, if that began for one of these causes.
 
 Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
 """
@@ -37,7 +37,7 @@ Had the peer been in sync and then been lost, the primary would have begun a new
 async def agent_status(agent: Agent) -> dict[str, Any]:
     """What `farmctl mirror status` shows."""
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
-        async with asyncio.timeout(_LOOK_S):
+        async with asyncio.timeout(_SNAPSHOT_CHECK_S):
             await agent.snapshot.look()
     status, config = agent.core.status(), agent.config
     if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers take "primary" for "mounted".
@@ -97,20 +97,23 @@ def _peer_may_serve(agent: Agent) -> bool:
 
 
 def _why(agent: Agent, status: MirrorStatus) -> str:
-    """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that."""
+    """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that.
+
+    The cases are in the order of their weight: the first one that holds gives the sentence.
+    """
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
     is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
-    if is_secondary and why_unreachable(agent.config, agent.folder):
+    if is_secondary and why_unwritable(agent.config, agent.folder):
         return "in sync, but its file system takes no changes"
     if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
         return "in sync, but not ready for a failover"
     is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
-    if is_broken and not status.connected and why_unreachable(agent.config, agent.folder):
+    if is_broken and not status.connected and why_unwritable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core would take that for a peer that does not run.
         return "this copy cannot be brought up to date until its file system is mended"
-    is_choice = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
-    if not (is_choice and status.record.consistent and (doubt := _doubt(agent))):
+    may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
+    if not (may_be_promoted and status.record.consistent and (doubt := _doubt(agent))):
         if status.may_promote_either and agent.failover.trouble():
             return f"nobody is primary; promote node {status.record.history[-1].node}, which was primary last"
         return status.why + _snapshot_text(agent, status.phase)
@@ -121,10 +124,10 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:
-    """What is wrong with either copy that counts as consistent, and what a person can do if nobody is primary."""
+    """A reason to distrust this copy or the peer's, and what a person can do if nobody is primary; else None."""
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl mirror promote {name}` on {peer}, which refuses if something would be lost"
-    if why_unreachable(agent.config, agent.folder):
+    if why_unwritable(agent.config, agent.folder):
         return "this copy cannot serve until its file system is mended", f"To go on without it, {there}"
     if agent.journal.is_untrusted:
         step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
@@ -137,17 +140,17 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
-    if agent.failover.is_peer_copy_unreachable and not agent.hanging_disk:
+    if agent.failover.is_peer_copy_unwritable and not agent.hanging_disk:
         step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
         return f"the copy of {peer} cannot serve until its file system is mended", step
     return None
 
 
 def _how_to_choose(agent: Agent) -> str:
-    """The way out if nobody is primary, and a verify has found differences. It loses no write, whichever is right."""
+    """Advice for when nobody is primary and the copies differ. It loses no write, whichever copy is right."""
     last = agent.core.record.history[-1].node
     return (
-        "farmd cannot know which copy is right. First save both versions of each file that differs outside the mirror: "
+        "farmd cannot know which copy is right. First copy both versions of each differing file out of the mirror: "
         "`status` shows each copy in the line `copy here`. "
         f"Promote node {last}, which was primary last. "
         f"If the other node's version is right, copy the saved file over that of node {last}. "
@@ -188,7 +191,7 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """What is wrong with this node's disks now; "" if nothing is known."""
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
-    if (unreachable := why_unreachable(agent.config, agent.folder)) or not agent.primary.is_mounted:
+    if (unreachable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
         return unreachable or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
     if silent_s > agent.config.peer_timeout_s:
@@ -207,9 +210,9 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
 def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """Why the secondary's disk takes no writes; "" if nothing is known."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
-    if is_primary and agent.failover.is_peer_copy_unreachable:
+    if is_primary and agent.failover.is_peer_copy_unwritable:
         return (
-            f"the file system of node {config.other} is read-only or has shut down, so that node cannot take over. "
+            f"the file system of node {config.other} takes no changes, so that node cannot take over. "
             f"`farmctl mirror status {config.name}` there says how to mend it"
         )
     # Once the primary has gone on alone, the core's sentence names the full disk.
@@ -217,7 +220,7 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if in_sync and secondary is not None and secondary.full:
         return (
             f"the disk of node {config.other if is_primary else config.node} is full. Writes that find no room on it "
-            f"wait for up to {PEER_TIMEOUTS * config.peer_timeout_s:g} s, and then the primary goes on alone. "
+            f"wait for up to {HANG_PEER_TIMEOUTS * config.peer_timeout_s:g} s, and then the primary goes on alone. "
             "Make room on that disk"
         )
     return ""

@@ -22,7 +22,7 @@ def why_no_resync(state: MirrorState) -> str:
     peer, theirs = state.peer_name, state.peer_hello
     if state.disk_failed:
         mixed = (
-            f". The copy of {peer} is half-synced. If {peer} has a snapshot, --accept stale restores that. "
+            f". The copy of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
             "If not, only --accept inconsistent promotes it, with a mixture of old and new files"
         )
         return (
@@ -33,15 +33,15 @@ def why_no_resync(state: MirrorState) -> str:
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _is_given_up(theirs)):
-        # Also after a planned change of roles. The logs then name only what programs change until the resync ends, but
-        # it sends whole blocks, and a renamed file whole.
+        # No resync begins after a planned change of roles either. The logs then name only what programs have changed.
+        # But a resync sends whole blocks, and all of a renamed file, so it could overwrite the version that is right.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
             "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
             "If the files here are right, run `farmctl mirror resync NAME` here. "
             f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
             "here: `status` there shows where that copy is, "
-            "in the line `copy here`. It lacks what programs have written since the copies were in sync"
+            "in the line `copy here`. That copy lacks what programs have written since the copies were in sync"
         )
     if theirs is not None and theirs.hangs:
         return f"the disk of {peer} hangs. A resync begins by itself when that disk answers again"
@@ -59,7 +59,10 @@ def _is_given_up(theirs: Hello) -> bool:
 
 
 def on_disputed(state: MirrorState, *, is_so: bool) -> None:
-    """Note whether a verify has found differences. If so, cancel an earlier order to resync: nobody knew them then."""
+    """Note whether a verify has found differences.
+
+    If so, cancel an earlier order to resync: the person who gave that order did not know of the differences.
+    """
     state.is_disputed = is_so
     state.is_resync_forced &= not is_so
 

@@ -72,8 +72,8 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (PatientWriter, "do", lambda _, action: action()),
         (thirdvote.Marks, "read", lambda _: thirdvote.Marks()),
         (Keys, "check", lambda *_: None),
-        (status, "why_unreachable", lambda *_: ""),
-        (failover, "why_unreachable", lambda *_: ""),
+        (status, "why_unwritable", lambda *_: ""),
+        (failover, "why_unwritable", lambda *_: ""),
         (status, "_mounted", lambda _: {}),
         # The application is one service without scripts.
         (systemd, "start", lambda *_: here().service.start()),
