@@ -56,13 +56,14 @@ struct inode {
 	struct mirror_handle handle;
 	// O_PATH unless `is_open`; -1: opened by handle when needed. adopt() sets the number once.
 	atomic_int kept_fd;
-	atomic_int uses; // counts reads and writes; after many, inode_open() keeps the file open
+	atomic_int uses; // counts reads and writes, and orders nothing. After many, inode_open() keeps the file open
 	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
 	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_note()
 	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
-	// write without a system call.
+	// write without a system call. It is set before the kernel learns of the inode, and cleared before an attribute
+	// changes. do_getxattr() loads it; no other access depends on it.
 	atomic_bool has_no_capability;
 	bool excluded;
 	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
@@ -93,7 +94,7 @@ struct op {
 	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
 	// threads have written.
 	atomic_int waits;
-	atomic_int error;    // -errno of the first step that failed
+	atomic_int error;    // -errno of the first step that failed. Stored before that step lowers `waits`
 	struct inode *entry; // the inode in the reply; if the reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
 	// A last step of a change, or NULL. change_run() calls it without changes_lock, so that a freeze need not wait
@@ -139,7 +140,7 @@ struct mirror {
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
 	atomic_bool synced;  // sync_here() has synced all that was written before the mount. Set after that sync
-	atomic_int alive;    // workers that run
+	atomic_int alive;    // counts the workers that run; orders nothing
 
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
 	struct inode *root, **table;
@@ -163,8 +164,8 @@ struct mirror {
 	struct transport transport;
 	char ack_bytes[256 * sizeof(struct ack)];
 	size_t ack_have;
-	_Atomic uint64_t write_ns, sync_ns; // moving averages
-	_Atomic uint64_t disk_reported_ns;  // time of the last event that said that this node's disk fails
+	_Atomic uint64_t write_ns, sync_ns; // moving averages; they order nothing
+	_Atomic uint64_t disk_reported_ns;  // when an event last said that this node's disk fails; orders nothing
 	uint64_t stream_id;		    // a random number, new for each stream
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// the last frame that was sent

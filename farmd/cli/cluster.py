@@ -197,7 +197,7 @@ def give_up_lost(session: Session) -> None:
 
 
 def tell_missing_vote(session: Session) -> None:
-    """Say so if the death of one server would stop all servers."""
+    """Warn if, for lack of a vote, the death of one server would stop all servers or prevent a module's failover."""
     with suppress(FarmError):  # The command has done its work, whatever farmd answers now.
         for problem in session.client().status().data["problems"]:
             if problem.get("order") in ("third-vote", "voters"):

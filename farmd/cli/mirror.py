@@ -144,8 +144,8 @@ def cover(
     farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
     would be on this server only. When this node is primary, the mirror is mounted above the cover.
 
-    If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only for
-    mirrors that did not run when the server began to shut down.
+    If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only in
+    two cases: the mirror or its agent had been stopped before the shutdown, or the agent never ran between two boots.
     """
     from farmd.mirror.datapath.directories import cover_all, distrust_uncovered_copies
 

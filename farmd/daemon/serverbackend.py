@@ -42,7 +42,10 @@ class ServerBackend:
         return EventList(events=await self._events.wait(after, limit, wait_s))
 
     async def reload(self) -> Operation:
-        """Put farm.toml as it is now in force; ConfigError if it is not valid. Not `accepted` if it lacks an edit."""
+        """Put the present farm.toml in force; ConfigError if it is not valid.
+
+        `accepted` is False if farmd has put an edit aside.
+        """
         await self._daemon.reload_edit()
         lost = [
             f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "

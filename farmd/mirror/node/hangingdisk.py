@@ -27,7 +27,7 @@ class DiskWaits:
 
     def __init__(self) -> None:
         self._looks: dict[tuple[str, str, str], int] = {}
-        """Seconds waited, by the thread's name, id and count of context switches. That count rises when it wakes up."""
+        """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
 
     def look(self, threads: list[dict[str, str]]) -> None:
         """Call this once a second."""

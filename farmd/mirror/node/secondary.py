@@ -284,7 +284,8 @@ class SecondarySide:
 
         async def begin() -> None:
             await self._end_replaced()
-            # Search first, while the child starts. One after the other, they may outlast the primary's TLS handshake.
+            # Search the copy before waiting for the child, which may still be starting. If the search began only after
+            # that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as bitmap:
                 child = await self._receiver(changes=True)
                 order = {"root": self._root} | self._common_arguments(message["token"])

@@ -28,7 +28,7 @@ _TRIES_FOR_ROOM = 3
 which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""A peer that is not in sync has never had the primary's newest generation, if that began for one of these causes.
+"""If the primary's newest generation began for one of these causes, a peer that is not in sync has never had it.
 
 Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
 """

@@ -33,8 +33,9 @@ def why_no_resync(state: MirrorState) -> str:
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _is_given_up(theirs)):
-        # No resync begins after a planned change of roles either. The logs then name only what programs have changed.
-        # But a resync sends whole blocks, and all of a renamed file, so it could overwrite the version that is right.
+        # No resync begins after a planned change of roles either. That resync may look harmless, because the logs name
+        # only what programs have changed. But it sends whole blocks, and all of a renamed file. So it could overwrite
+        # the version that is right.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
             "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
