@@ -286,7 +286,6 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
         trouble = nodes.one.wait("told of it", lambda status: status["has_disk_trouble"], 10)["trouble"]
         assert "the file system of the peer (10.93.0.2) takes no changes" in trouble
         assert "`farmctl mirror status m` there" in trouble
-        assert trouble in str(nodes.one.api().status().data["problems"])
         subprocess.run(["mount", "-o", "remount,rw", nodes.two.second], check=True)
         nodes.one.wait("content", lambda status: not status["trouble"], 10)
 

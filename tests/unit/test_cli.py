@@ -63,6 +63,7 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
         "NotFound": 4,
         "NotPermitted": 5,
         "DaemonUnreachable": 6,
+        "AnswerLost": 6,
         "TimedOut": 7,
         "Refused": 8,
         "ConfigError": 9,
