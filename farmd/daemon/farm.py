@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -60,7 +60,7 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
     config = with_interfaces(newest.config)
     with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
-    filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips)
+    filter_.stage(config, newest.ring.hash_key, facts, retired=current.vips, vips_at=reach.recall(config).virtual_mac)
 
 
 _LEFT_S = 1.0
@@ -82,7 +82,9 @@ class LocalFarm:
         """`config` is that of `configs.current`, with the interfaces by name."""
         self._configs, self._config = configs, config
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
-        self._filter, self._facts = filter_, facts
+        self._filter = filter_
+        self._interfaces: Callable[[], Sequence[InterfaceFacts]] = lambda: facts
+        """The interfaces as they are now: one may get another MAC address, or be made again."""
         self._problems: list[ProblemData] = []
         self._events, self._tell = daemon.events, daemon.tell
         self._staging = asyncio.Lock()
@@ -95,13 +97,14 @@ class LocalFarm:
         if config.me.role is Role.NODE:
             keeper = HostKeeper(config, self._hash_key, filter_, facts, self._engine, self._listeners, daemon.tell)
             keeper.follow = None if configs.current.config.interfaces else daemon.start_again
+            self._interfaces = keeper.interfaces
             daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
             daemon.add(self._census)
             daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
         daemon.add(CloneWatch(configs, daemon.tell))
         daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
-            daemon.add(GatewayWatch(config.gateway, facts[0], config, self._engine, lockout))
+            daemon.add(GatewayWatch(config.gateway, lambda: self._interfaces()[0], config, self._engine, lockout))
         keys = keys_of(config, configs.current.ring)
         self._modules = ModuleHost(config, self._engine, daemon, nodes, filter_, keys)
         daemon.add(self._modules)
@@ -249,7 +252,7 @@ class LocalFarm:
     def _write(self, newest: KeyedConfig) -> None:
         self._configs.store.keep(newest)
         if self._filter is not None:
-            write_ahead(newest, self._filter, self._facts, self._config)
+            write_ahead(newest, self._filter, self._interfaces(), self._config)
 
     async def end(self, ending: Ending) -> None:
         """Close the health URLs, or leave their socket to the program that a reload starts."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
@@ -27,13 +28,19 @@ class GatewayWatch(Part):
     """Runs in profile `available`."""
 
     def __init__(
-        self, gateway: Address, facts: InterfaceFacts, config: FarmConfig, engine: EngineSupervisor, lockout: Lockout
+        self,
+        gateway: Address,
+        facts: Callable[[], InterfaceFacts],
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        lockout: Lockout,
     ) -> None:
-        """`facts` describe the interface through which the gateway is asked."""
+        """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
         self.name = "gateway"
-        self._question = gateway, facts, _EVERY_S, config.me.addresses[0], config.shared_mac
+        self._facts = facts
+        self._question = _EVERY_S, config.me.addresses[0], config.shared_mac
         self._engine, self._lockout = engine, lockout
-        self._gateway, self._interface, self._me = gateway, facts.name, config.me
+        self._gateway, self._interface, self._me = gateway, facts().name, config.me
         self._misses = 0
 
     async def show(self) -> PartStatus:
@@ -62,7 +69,7 @@ class GatewayWatch(Part):
             with suppress(FarmError, OSError):
                 may_be_alone = await self._lockout.may_be_alone()
                 asked_ns = boot_ns()
-                answers = may_be_alone and await reachable(*self._question)
+                answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
                 self._misses = self._misses + 1 if may_be_alone and not answers else 0
                 await self._engine.ask("gateway", reachable=answers, asked_ns=asked_ns)
             await asyncio.sleep(_EVERY_S)

@@ -145,6 +145,10 @@ class HostKeeper(Part):
         problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
         return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
 
+    def interfaces(self) -> Sequence[InterfaceFacts]:
+        """The interfaces for clients, as the last check has found them."""
+        return tuple(self._facts.values())
+
     def served_by_nat(self) -> list[Listener]:
         """The ports that NAT leads to a service. None behind a balancer: another server may have answered the test."""
         led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led

@@ -109,12 +109,14 @@ class Filter:
         hash_key: bytes,
         interfaces: Sequence[InterfaceFacts],
         retired: Sequence[Address] = (),
+        vips_at: bytes | None = None,
     ) -> None:
         """Write the tables of a configuration beside the active ones; `generations.publish` puts them in force.
 
-        Only call it while no engine can publish the tables that were staged before. For `retired` see `tables.encode`.
+        Only call it while no engine can publish the tables that were staged before.
+        For `retired` and `vips_at` see `tables.encode`.
         """
-        self.generations.stage(tables.encode(config, hash_key, choose(config, interfaces), retired))
+        self.generations.stage(tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at))
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
 
     def follow(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:

@@ -82,11 +82,16 @@ def place(keys: Iterable[Any], home: Callable[[int, Any], int]) -> tuple[int, di
 
 
 def encode(
-    config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts], retired: Sequence[Address] = ()
+    config: FarmConfig,
+    hash_key: bytes,
+    interfaces: Sequence[InterfaceFacts],
+    retired: Sequence[Address] = (),
+    vips_at: bytes | None = None,
 ) -> bytes:
     """One generation of the table; `interfaces` are those that the filter is attached to.
 
     `retired`: VIPs that the configuration no longer has and this host still does. Without any rule, they are dropped.
+    `vips_at`: the virtual MAC that is in use, which may be the spare one; by default that of `config`.
 
     Raises ValueError for more VIPs, rules or interfaces than the filter has room for: the reader of farm.toml and
     `Filter` check that before.
@@ -108,7 +113,7 @@ def encode(
     for entry, facts in zip(table.interfaces, interfaces, strict=False):
         entry.ifindex = facts.ifindex
         ffi.memmove(entry.mac, facts.mac, 6)
-        ffi.memmove(entry.announced, facts.mac if directed else config.virtual_mac, 6)
+        ffi.memmove(entry.announced, facts.mac if directed else vips_at or config.virtual_mac, 6)
     vips = (*config.vips, *(vip for vip in retired if vip not in config.vips))[: int(lib.FARM_VIPS)]
     numbers = {vip: number for number, vip in enumerate(vips, 1)}
     _fill_vips(table, numbers)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sys
 import time
+from functools import partial
 
 import pytest
 
@@ -14,9 +15,10 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
+from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.test_delivery import counted, url_of
 from tests.lab.test_faults import NODES
-from tests.lab.test_host import ANNOUNCE, FORGE, on
+from tests.lab.test_host import ANNOUNCE, FORGE, everybody_is_served, has_told, on
 from tests.lab.traffic import PATIENCE_S, curl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -86,3 +88,43 @@ def test_neighbours_are_corrected_while_the_lowest_nodes_farmd_is_stopped(make_f
     spare = VIRTUAL_MAC[:5] + bytes([VIRTUAL_MAC[5] ^ 1])
     farm.wait("the move is announced", lambda: known_mac(farm, "client1", VIP) == spare, seconds=7)
     farm.lab.thaw("node1")
+
+
+def all_are_answered(farm: Farm) -> bool:
+    """By any node: on a busy machine a node whose farmd is frozen may give its clients away meanwhile."""
+    return all(curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION), "-m", "3")[0] == 0 for vip in (VIP, VIP6) * 10)
+
+
+def waits_for_others(farm: Farm, node: str) -> bool:
+    return any(f"{node} is not in force" in problem["text"] for problem in farm.status("node3")["problems"])
+
+
+def change_a_weight_and_keep_two_daemons(farm: Farm) -> None:
+    """farmd starts again for the new configuration, and then mends the filter. On node1 and node2 it cannot."""
+    before = farm.status("node3")["config_hash"]
+    rewrite(farm, NODES, replaced('[[member]]\nname = "node2"\n', '[[member]]\nname = "node2"\nweight = 150\n'))
+    for node in ("node1", "node2"):
+        reload(farm, [node])
+        farm.wait("its engine offers the change", partial(waits_for_others, farm, node), seconds=20)
+        farm.lab.freeze(node, [ProcessRole.DAEMON])
+    reload(farm, ["node3"])
+    wait_in_force(farm, ["node3"], before)
+
+
+def test_a_new_configuration_keeps_the_mac_address_that_a_node_has_now(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    on(farm, "node2", "ip", "link", "set", "eth0", "address", "02:fa:00:01:00:77")
+    farm.wait("farmd has followed", lambda: has_told(farm, "node2", "host.mended"), seconds=10)
+    change_a_weight_and_keep_two_daemons(farm)
+    assert all_are_answered(farm)
+
+
+def test_a_new_configuration_leaves_the_vips_at_the_spare_mac(make_farm: MakeFarm) -> None:
+    farm = make_farm()
+    on(farm, "client2", sys.executable, "-c", FORGE, VIRTUAL_MAC.hex())
+    farm.wait("all have moved", lambda: all(has_told(farm, node, "virtual-mac.moved") for node in NODES), seconds=20)
+    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
+    change_a_weight_and_keep_two_daemons(farm)
+    assert all_are_answered(farm), "the engine has announced the usual MAC"
+    on(farm, "client1", "ip", "neigh", "flush", "all")
+    assert all_are_answered(farm), "the filter has answered with the usual MAC"

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from hypothesis import given
@@ -19,7 +19,7 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, I
 from scapy.layers.l2 import ARP, Ether
 
 from farmd.base.errors import KernelError
-from farmd.config.farmconfig import Profile
+from farmd.config.farmconfig import Delivery, Profile
 from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.doctor import examine
 from farmd.host import interfaces, neighbour
@@ -200,7 +200,7 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
     node, router, facts = wire
     engine, well = AsyncMock(), farms.report(farms.view())
     dark = replace(well, deadline_ns=0, peers=(well.peers[0], replace(well.peers[1], state=MemberState.FAILED)))
-    watch = GatewayWatch(TYPO, facts, AVAILABLE, engine, AsyncMock())
+    watch = GatewayWatch(TYPO, lambda: facts, AVAILABLE, engine, AsyncMock())
 
     def shown_after(questions: int) -> list[str]:
         engine.ask.side_effect = [None] * (questions - 1) + [EOFError]
@@ -227,3 +227,17 @@ def test_the_doctor_asks_the_gateway(wire: Wire, gateway: IPv4Address, level: st
     findings = wire[0].run(lambda: list(examine.examine(replace(AVAILABLE, gateway=gateway))))
 
     assert [one.level.value for one in findings if one.check == "gateway"] == [level]
+
+
+@pytest.mark.root
+def test_the_gateway_is_asked_from_the_mac_address_that_the_interface_has_now(wire: Wire) -> None:
+    node, _, facts = wire
+    engine = AsyncMock()
+    engine.ask.side_effect = [None] * 4 + [EOFError]
+    watch = GatewayWatch(GW4, lambda: facts, replace(AVAILABLE, delivery=Delivery.DIRECTED), engine, AsyncMock())
+    node.ip("link set eth0 address 02:fa:00:01:00:77")
+    (facts,) = node.run(interfaces.facts, ["eth0"])
+    with patch("farmd.daemon.gatewaywatch.reachable", wraps=reachable) as asked, pytest.raises(EOFError):
+        node.run(asyncio.run, watch.run())
+    assert {call.args[1].mac.hex(":") for call in asked.call_args_list} == {"02:fa:00:01:00:77"}
+    assert any(call.kwargs["reachable"] for call in engine.ask.call_args_list)
