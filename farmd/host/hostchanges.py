@@ -8,6 +8,7 @@ one that was.
 
 from __future__ import annotations
 
+import errno
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -57,6 +58,8 @@ def save(record: HostChanges, folder: Path) -> None:
         replace_file(folder / FILE, json.dumps(asdict(record), indent=1).encode())
     except OSError as error:
         step = "Check the folder of engine_socket in farm.toml and its permissions."
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            step = "Make room on its file system."
         raise KernelError(str(folder / FILE), f"it cannot be written: {reason(error)}", step) from error
 
 

@@ -43,6 +43,15 @@ def test_a_look_without_descriptors_fails(look: Callable[[Path], object], tmp_pa
         look(tmp_path)
 
 
+@pytest.mark.parametrize(("code", "step"), [(errno.ENOSPC, "Make room"), (errno.EACCES, "its permissions")])
+def test_a_full_disk_is_not_blamed_on_permissions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, step: str
+) -> None:
+    monkeypatch.setattr(hostchanges, "replace_file", Mock(side_effect=OSError(code, os.strerror(code))))
+    with pytest.raises(KernelError, match=step):
+        hostchanges.save(hostchanges.HostChanges(), tmp_path)
+
+
 def test_a_gateway_that_cannot_be_asked_is_not_called_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask() -> None:
         monkeypatch.setattr(socket, "socket", Mock(side_effect=LACK))
