@@ -17,7 +17,7 @@ from farmd.cluster.engine.receiver import Receiver
 from farmd.cluster.engine.wire import HEADER, Channel, Dropped, DropReason, Frame, Opened
 from farmd.cluster.protocol.messages import ClusterMessage, Fetch, Goodbye, Propose
 from farmd.config.keyring import KeyRing
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.nodes import BootId, MemberState, NodeId
 from tests.unit import playbook
 
 A, B, C = NodeId(0), NodeId(1), NodeId(2)
@@ -154,6 +154,10 @@ def test_a_member_whose_key_was_made_apart_is_named(number: int) -> None:
     assert receiver.warnings() == ()
     receiver._refuse(own, ("192.0.2.12", 4804), datagram, refused)  # type: ignore[arg-type]
     assert "node2 (192.0.2.12), or somebody with its address, uses another farm.key" in receiver.warnings()[0]
+    for state, warnings in ((MemberState.UP, 0), (MemberState.FAILED, 1), (MemberState.UNHEARD, 1)):
+        states = {A: MemberState.UP, B: state}
+        peers: Any = [SimpleNamespace(node=node, state=one, since_ns=0) for node, one in states.items()]
+        assert len(receiver.warnings(peers)) == warnings, "a member that is heard has the right key"
 
 
 def test_whoever_forges_a_members_number_makes_nobody_break_a_good_file() -> None:

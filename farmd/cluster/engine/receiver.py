@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
@@ -20,7 +20,7 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.transport import Address, Transport
 from farmd.cluster.engine.wire import Channel, Dropped, DropReason, Opened, sender_of
 from farmd.cluster.protocol.commands import PeerStatus
-from farmd.model.nodes import NodeId
+from farmd.model.nodes import SILENT, MemberState, NodeId
 
 _BATCH = 64
 """Datagrams taken from one socket before the loop looks at its timers again."""
@@ -41,6 +41,7 @@ _NUMBERS_S = 0.01
 _STRANGE = frozenset({DropReason.SHORT, DropReason.FOREIGN, DropReason.UNKNOWN_KEY, DropReason.FORGED})
 """A sender that knows a key causes none of these. Replayed datagrams are recognised by their number."""
 _OF_ANOTHER_KEY = (DropReason.UNKNOWN_KEY, DropReason.FORGED)
+_NOT_HEARD = SILENT | {MemberState.UNHEARD}
 
 
 class Budget:
@@ -85,6 +86,8 @@ class Receiver:
         self._budget = Budget(boot_ns())
         self._warnings: dict[str, int] = {}
         """Each warning, and when there was last a reason for it."""
+        self._suspects: dict[str, NodeId] = {}
+        """The member that each warning of another key names. While that member is heard, its key is right."""
         self._stranger = ""
         """The address that rubbish came from last."""
         self._copies = 0
@@ -156,11 +159,13 @@ class Receiver:
         """Whether a siege goes on, or has only paused. A living peer that was away may not be heard then."""
         return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
 
-    def warnings(self, peers: Iterable[PeerStatus] = ()) -> tuple[str, ...]:
+    def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[str, ...]:
         """What the administrator has to mend."""
         now_ns = boot_ns()
         recent = (text for text, at_ns in self._warnings.items() if at_ns > now_ns - _REMEMBER_NS)
-        return (*recent, *self._transport.thefts.warnings(now_ns, self._name, peers))
+        heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
+        standing = (text for text in recent if self._suspects.get(text) not in heard)
+        return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
     def _refuse(self, own: socket.socket, source: Address, datagram: bytes, dropped: Dropped) -> None:
         if dropped.reply is not None:
@@ -173,7 +178,8 @@ class Receiver:
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
             text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"
             step = "If that stays so, copy the right file over the wrong one, and run `farmctl reload` there"
-            self._warnings[f"{text}: it is ignored. {step}"] = boot_ns()
+            warning = f"{text}: it is ignored. {step}"
+            self._warnings[warning], self._suspects[warning] = boot_ns(), sender
         if dropped.reason is DropReason.MISNUMBERED:
             number = sender_of(datagram)
             whose = listed([self._name(node) for node in self._transport.nodes_at(source)])
