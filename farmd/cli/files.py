@@ -17,7 +17,7 @@ from farmd.cli.session import Session, verb
 if TYPE_CHECKING:
     from farmd.config.farmconfig import FarmConfig
 
-_IF_IT_RUNS = " In a farm that runs, `farmctl apply` does that without a gap."
+_IF_IT_RUNS = "A farm that runs refuses it: copy farm.key from another server, or run `farmctl rekey` for new keys."
 _KEY_MODE = 0o600
 
 
@@ -53,7 +53,8 @@ def keygen(
     from farmd.config.keyring import KeyRing
 
     write_new(file, KeyRing.new().render().encode())
-    session.tell("KeyFile", {"path": str(file)}, f"{file}: new key. Copy it to every member, mode 0600.{_IF_IT_RUNS}")
+    text = f"{file}: new key. Copy it to every member of a new farm, mode 0600.\n{_IF_IT_RUNS}"
+    session.tell("KeyFile", {"path": str(file)}, text)
 
 
 def write_new(path: Path, data: bytes) -> None:

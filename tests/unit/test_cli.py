@@ -520,6 +520,7 @@ def test_keygen_makes_a_private_file_once(tmp_path: Path, capsys: pytest.Capture
 
     file = tmp_path / "farm.key"
     assert run(["keygen", str(file)]) == 0
+    assert "`farmctl rekey`" in capsys.readouterr().out
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     text = file.read_text()
     assert KeyRing.parse(text, file).render() == text

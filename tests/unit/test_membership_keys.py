@@ -38,6 +38,11 @@ def test_a_key_file_that_others_can_read_is_closed_and_used(tmp_path: Path) -> N
     assert path.stat().st_mode & 0o777 == 0o600
 
 
+def test_a_lost_key_file_is_first_of_all_to_be_copied(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"Copy it from another server.*Only for a new farm.*keygen"):
+        read_key_file(tmp_path / "farm.key")
+
+
 def test_several_keys_with_one_active() -> None:
     ring = parse("# comment", "", HASH, "active: 2", f"key 1: {KEY}", f"key 2:{KEY}")
     assert ring.active == 2

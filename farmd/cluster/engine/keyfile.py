@@ -29,9 +29,8 @@ def read_key_file(path: Path) -> KeyRing:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             raw = file.read(_LARGEST)
     except FileNotFoundError as error:
-        raise ConfigError.of_file(
-            path, "there is no such file", f"Make one with `farmctl keygen {path}` and copy it to every node"
-        ) from error
+        step = f"Copy it from another server of the farm. Only for a new farm, make one with `farmctl keygen {path}`"
+        raise ConfigError.of_file(path, "there is no such file", step) from error
     except OSError as error:
         raise ConfigError.of_file(path, reason(error), "Run farmd as a user who may read it") from error
     if mode & 0o077:
