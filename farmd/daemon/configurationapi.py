@@ -29,6 +29,7 @@ from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.daemon.refusals import refuse_dark_weights
+from farmd.daemon.voterchange import too_few_votes
 from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext, founding
 from farmd.model.answers import Operation, ProblemData
@@ -245,6 +246,8 @@ class ConfigurationApi(Part):
         after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
         text = difference(old, new) + delivery_warning(before, after)
+        if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
+            text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
         if again := needing_new_engine(before, after):
             names = ", ".join(again)
             text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"

@@ -8,11 +8,10 @@ from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
 from farmd.base.phrases import listed
-from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farmconfig import FarmConfig, Listen, Member, Profile
 from farmd.daemon.hindered import START_FARMD, hindered_problems, hindrance_of, is_standby
-from farmd.daemon.voterchange import is_overdue, no_vote_to_spare, roll_in_force, voter_change
+from farmd.daemon.voterchange import is_overdue, no_vote_to_spare, roll_in_force, too_few_votes, voter_change
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -268,8 +267,8 @@ def _problems(
             next_step=step,
             order=order,
         )
-    if len(config.voters) == 2 and config.profile is Profile.EXCLUSIVE and not has_third_vote(config):
-        yield _two_votes(config)
+    if few := too_few_votes(config):
+        yield few
     yield from no_vote_to_spare(config, report)
     if not report.exclusive and config.profile is Profile.AVAILABLE:
         is_back = any(member["state"] == MemberState.JOINING for member in members)
@@ -289,25 +288,6 @@ def _problems(
     for warning in report.warnings:
         text, _, step = warning.partition(". ")
         yield ProblemData(severity="warning", text=text, next_step=step)
-
-
-def _two_votes(config: FarmConfig) -> ProblemData:
-    """Two voters are no majority without each other. A store can be the third vote only in a farm of two servers."""
-    if others := [member.name for member in config.members if member.id not in config.voters]:
-        voters = listed([member.name for member in config.members if member.id in config.voters])
-        return ProblemData(
-            severity="warning",
-            text=f"only {voters} vote: if one of them fails, all servers stop serving",
-            next_step=f"Add a third server, such as {others[0]}, to `voters` in farm.toml, and run `farmctl apply`",
-            order="voters",
-        )
-    return ProblemData(
-        severity="warning",
-        text="the two servers have no third vote: if one server fails, the other server stops serving, too",
-        next_step="Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
-        '`profile = "available"` in farm.toml, at the risk that both serve when they lose each other',
-        order="third-vote",
-    )
 
 
 def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:

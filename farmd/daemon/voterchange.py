@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from farmd.base.phrases import listed
+from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farmconfig import FarmConfig, Profile
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.view import NO_BALLOT, NO_ROLL, Roll
@@ -75,3 +76,30 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Probl
             text=f"the farm lacks the vote of {listed(unseen)}: if one more voter fails, all servers stop serving",
             next_step="Start the missing servers. `farmctl remove NODE` takes out a member that does not exist",
         )
+
+
+def too_few_votes(config: FarmConfig) -> ProblemData | None:
+    """A warning if farm.toml lets the failure of one voter stop the other servers.
+
+    Two voters are no majority without each other. A store can be the third vote only in a farm of two servers.
+    """
+    if len(config.members) == 1 or len(config.voters) > 2 or config.profile is Profile.AVAILABLE:
+        return None
+    voters, others = _names(config, config.voters), [one.name for one in config.members if one.id not in config.voters]
+    if len(config.voters) == 1:
+        text = f"only {voters} votes: if it fails, all servers stop serving"
+        step = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`"
+        if len(others) == 1:
+            step = "Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl third-vote`"
+    elif others:
+        text = f"only {voters} vote: if one of them fails, all servers stop serving"
+        step = f"Add a third server, such as {others[0]}, to `voters` in farm.toml, and run `farmctl apply`"
+    elif has_third_vote(config):
+        return None
+    else:
+        text = "the two servers have no third vote: if one server fails, the other server stops serving, too"
+        step = (
+            "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
+            '`profile = "available"` in farm.toml, at the risk that both serve when they lose each other'
+        )
+    return ProblemData(severity="warning", text=text, next_step=step, order="voters" if others else "third-vote")

@@ -167,6 +167,15 @@ def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     assert "node3, to `voters`" in problem["next_step"]
 
 
+@pytest.mark.parametrize(("servers", "step"), [(1, ""), (2, "`farmctl third-vote`"), (3, "at least three servers")])
+def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str) -> None:
+    config = replace(farms.config(), members=farms.config().members[:servers], voters=frozenset(farms.NODES[:1]))
+    report = farms.report(farms.view())
+    found = farm_status(config, replace(report, peers=report.peers[:servers]), NOW_NS, LocalFacts(()))["problems"]
+    said = [(one["text"], step in one["next_step"]) for one in found if one.get("order") == "voters"]
+    assert said == [("only node1 votes: if it fails, all servers stop serving", True)] * (servers > 1)
+
+
 @pytest.mark.parametrize(
     ("servers", "voters", "said"),
     [

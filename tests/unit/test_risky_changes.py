@@ -138,6 +138,17 @@ def test_no_voters_that_could_not_take_the_change_back(tmp_path: Path) -> None:
     assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node0", "node2"]\n') == 1
 
 
+@pytest.mark.parametrize(("count", "said"), [(1, "only node0 votes"), (2, "only node0 and node1 vote"), (3, "")])
+def test_diff_and_apply_warn_of_too_few_voters_once(tmp_path: Path, count: int, said: str) -> None:
+    cluster = started(tmp_path, 4)
+    old, voters = proposed(cluster), [f"node{number}" for number in range(count)]
+    text = (tmp_path / "node0" / "farm.toml").read_text().replace("[farm]\n", f"[farm]\nvoters = {voters}\n")
+    new, api = proposed(cluster, farm_toml=text), api_of(cluster.keepers["node0"])
+    warnings = [line for line in api._changes(old, new).splitlines() if "all servers stop serving" in line]
+    assert [line.split(": ")[1] for line in warnings] == [said] * bool(said)
+    assert api._changes(new, new) == ""
+
+
 def test_a_new_voter_whose_farmd_restarts_is_not_called_away(tmp_path: Path) -> None:
     cluster = without_node1(tmp_path)
     cluster.keepers["node0"].heard = AsyncMock(return_value=[0, 1, 2])
