@@ -32,6 +32,7 @@ from farmd.host.listeners import Listener
 from farmd.host.reach import Reach
 from farmd.host.watch import HostPicture
 from farmd.model.answers import ProblemData, ServiceData
+from farmd.model.hindrance import Hindrance
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Rule
@@ -42,8 +43,12 @@ if TYPE_CHECKING:
 _LOOK_S = 1.0
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""
-_DEAF = "frames for the virtual MAC do not reach this node: a host has sent from it, or the switch does not flood"
+_DEAF = (
+    "frames for the virtual MAC do not reach this node: "
+    "farmd runs on no other node, a host has sent from that address, or the switch does not flood"
+)
 _HEAR_AGAIN = (
+    "First run `systemctl status farmd` on the other nodes: their farmd sends these frames. Go on only if it runs. "
     'If a change of farm.toml began this, run `farmctl rollback`. Otherwise write virtual_mac = "{}" below [farm], or '
     'delivery = "directed" if the switch does not flood, then run `farmctl apply`'
 )
@@ -183,13 +188,17 @@ class HostKeeper(Part):
             self._tell("virtual-mac.moved", text)
 
     async def _others_live(self) -> bool:
-        """Whether the engine hears two or more peers. One is too few: its frames also stop when its farmd ends."""
+        """Whether the engine hears two or more peers that have a farmd: only a farmd sends the frames.
+
+        One is too few: a peer's engine reports a missing farmd only after 30 s.
+        """
         try:
             report = await self._engine.report()
         except FarmError:
             return False
         members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
-        return sum(peer.id in members and peer.state not in SILENT for peer in report.peers) > 1
+        heard = (peer for peer in report.peers if peer.id in members and peer.state not in SILENT)
+        return sum(Hindrance.UNATTENDED not in peer.hindered for peer in heard) > 1
 
     @property
     def _has_moved(self) -> bool:

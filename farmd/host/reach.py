@@ -145,7 +145,7 @@ class Reach:
 
     def look(self) -> bytes:
         """End a round and begin the next one; the address at which neighbours should know the VIPs."""
-        before = self._siege
+        before, runs = self._siege, self._seals.runs
         heard = {found for wire, _ in self._wires for found in self._read(wire)}
         if before and self._siege == before:
             self._siege -= 1
@@ -154,6 +154,8 @@ class Reach:
                 attach(wire, self._admitted())
         if not self._wires:
             self.begin_anew()  # Who does not listen learns nothing from a silence.
+        if self._seals.runs > runs:
+            self.begin_anew()  # A peer's farmd has just started, so it sent nothing during the silence.
         if heard:
             self._silence.end(time.monotonic())
         for wire, mac in self._wires:
@@ -220,6 +222,11 @@ class Seals:
     def senders(self) -> set[bytes]:
         """The addresses of the nodes that were heard."""
         return {sender for (_, sender), _ in self._newest}
+
+    @property
+    def runs(self) -> int:
+        """How many runs of farmd were heard so far."""
+        return len({run for _, run in self._newest})
 
     def frame(self, to: bytes, sender: bytes) -> bytes:
         """The next frame of this run. Frames carry a counter, not a time, because clocks may be set back."""

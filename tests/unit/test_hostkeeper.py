@@ -20,6 +20,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.unservedrules import UnservedRules
 from farmd.host import reach
 from farmd.host.listeners import Listener
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState
 from farmd.model.rules import Affinity, Protocol, Rule
 from farmd.model.view import View, successor
@@ -168,6 +169,12 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
         return bool(keeper._is_deaf)
 
     assert [is_deaf_after(30, off), is_deaf_after(5, up), is_deaf_after(10, up)] == [False, False, True]
+
+    bare = replace(up, peers=(up.peers[0], *(replace(one, hindered=(Hindrance.UNATTENDED,)) for one in up.peers[1:])))
+    assert not is_deaf_after(1, bare), "their engines run, but only a farmd sends the frames"
+    assert not is_deaf_after(30, bare)
+    keeper._reach._silence.end(now_s)
+    assert not is_deaf_after(2, up), "their farmds are back"
 
     assert not is_deaf_after(2, off)
     for _ in range(8):  # The switch reboots again and again, and the peers' frames come in between.

@@ -5,13 +5,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from farmd.base.errors import KernelError
 from farmd.host import packetfilter, reach
 from farmd.host.answering import AnswerWatch
-from farmd.host.reach import Choice, Seals, Silence
+from farmd.host.reach import Choice, Reach, Seals, Silence
 from tests.unit import farms
 
 USUAL, SPARE = b"usual!", b"spare!"
@@ -72,6 +73,23 @@ def test_who_pauses_every_eight_seconds_is_noticed_and_a_restart_of_farmd_is_not
     for second in range(130, 200):
         silence.end(second)
     assert not silence.is_long(200.0)
+
+
+@pytest.mark.parametrize("was_stopped", [True, False])
+def test_a_gap_does_not_count_if_the_peers_farmd_was_stopped(
+    monkeypatch: pytest.MonkeyPatch, *, was_stopped: bool
+) -> None:
+    """The peer's engine reports a missing farmd only after 30 s."""
+    clock, wire, peer = MagicMock(return_value=0.0), MagicMock(), Seals(b"key")
+    monkeypatch.setattr("farmd.host.reach.time", MagicMock(monotonic=clock))
+    node = Reach(USUAL, SPARE, b"key")
+    node._wires = [(wire, b"node 9")]
+
+    for at_s, sender in ((1.0, peer), (26.0, Seals(b"key") if was_stopped else peer)):
+        clock.return_value, wire.recv.side_effect = at_s, [sender.frame(USUAL, ONE), BlockingIOError]
+        node.look()
+
+    assert node.is_lost is not was_stopped
 
 
 def test_a_farmd_that_starts_again_leaves_the_vips_where_they_are(tmp_path: Path) -> None:
