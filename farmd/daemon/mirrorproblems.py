@@ -8,6 +8,8 @@ from typing import Any
 
 from farmd.model.answers import ProblemData
 
+_ONE_COPY = "has only one current copy, so no failover is possible"
+
 
 def disk_advice(why: str) -> str:
     """The next step if an agent does not start because of its disk; else ""."""
@@ -48,6 +50,8 @@ def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         text = f"{name}: {status['trouble']}"
         if status.get("resync_halted"):
             text += f". It is not in sync: {status['why']}"
+        elif status["role"] == "primary" and status["serving"] and not status["in_sync"]:
+            text = f"{name} {_ONE_COPY}: {status['trouble']}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"

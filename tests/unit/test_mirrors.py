@@ -45,6 +45,11 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
         (problem,) = (await mirrors.show()).problems
         assert (problem["text"], problem["node"]) == ("mirror m: node2 cannot be reached", "node2")
 
+        process.ask.return_value["data"] |= {"role": "primary", "gate": "alone"}
+        (problem,) = (await mirrors.show()).problems
+        text = "mirror m has only one current copy, so no failover is possible: node2 cannot be reached"
+        assert (problem["severity"], problem["text"], problem["node"]) == ("warning", text, "node2")
+
         process.ask.return_value["data"]["full"] = True  # Programs cannot write, which is worse than a lost secondary.
         (problem,) = (await mirrors.show()).problems
         assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
