@@ -159,7 +159,7 @@ class TakeoverMachine:
         `is_fenced`: this node's kernel lets nobody reach the application without a lease.
         """
         self.state = PairState.WAIT
-        self.why = "its mirror is still starting"
+        self.why = "farmd has just begun to manage it, and does not know its role yet"
         """Why the module does not run here, or what is on its way."""
         self._way_out = ""
         self._peer = peer

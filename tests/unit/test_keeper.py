@@ -118,6 +118,23 @@ def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
     assert units.running == set()
 
 
+def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    units = Units(monkeypatch)
+
+    async def story() -> None:
+        for _ in range(2):
+            keeper = make('services = ["nginx"]')
+            await keeper.begin()
+            await end(keeper)
+            units.running.clear()
+
+    asyncio.run(story())
+    told = [one["text"] for one in EventLog(tmp_path).since(0, 100) if one["type"] == "module.adopted"]
+    assert told == ["ran when farmd ended: farmd takes it over as it is, running or not"]
+
+
 def test_another_service_takes_the_place_of_the_one_before(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
 ) -> None:

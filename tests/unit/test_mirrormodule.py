@@ -435,6 +435,13 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
     assert ModuleHost._data(host, keeper)["state"] == shown
 
 
+def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
+    """The mirror outlives a restart of farmd."""
+    keeper = MagicMock()
+    module_with(AsyncMock(on_news={}), keeper, AsyncMock())
+    assert keeper.elsewhere.obstacle.why == "farmd has just begun to manage it, and does not know its role yet"
+
+
 @pytest.mark.parametrize("was_led", [True, False])
 def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.MonkeyPatch, *, was_led: bool) -> None:
     clock = MagicMock()
