@@ -262,6 +262,17 @@ def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> N
         assert "this node's disk has failed" in said.splitlines()[-1]
 
 
+def follow(node: MirrorNode, advice: str) -> None:
+    """Run the commands that `advice` names to make a copy writable."""
+    commands = re.findall("`(u?mount [^`]+|farmctl mirror (?:stop|start) m)`", advice)
+    assert commands, advice
+    for command in commands:
+        if command.startswith("farmctl"):
+            node.ctl(command.split()[2])
+        else:
+            subprocess.run(["sh", "-c", command], check=True)
+
+
 def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
     with TwoNodes("ers", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -269,9 +280,46 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
         write(one.wal / "file", b"x")
         assert "room" not in one.wait("told of it", lambda status: "the resync failed" in status["trouble"])["trouble"]
-        way_out = re.search("mount -o remount,rw [^`]+", two.status()["trouble"])
-        assert way_out is not None
-        subprocess.run(way_out[0].split(), check=True)
+        follow(two, two.status()["trouble"])
+        assert not two.wait_in_sync()["trouble"]
+        assert (two.wal / "file").read_bytes() == b"x"
+        two.ctl("stop")
+        two.ctl("start")
+        write(one.wal / "file", b"y")
+        assert not two.wait_in_sync()["trouble"]
+        assert (two.wal / "file").read_bytes() == b"y"
+
+
+def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_out() -> None:
+    """The agent's own mount of the copy inherits "read-only" when the agent starts."""
+    with TwoNodes("erm", second="ext4") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        subprocess.run(["mount", "-o", "remount,bind,ro", two.second], check=True)
+        two.ctl("stop")
+        two.ctl("start")
+        two.wait("troubled", lambda status: status["has_disk_trouble"], 10)
+        one.wait("told of it", lambda status: "takes no changes" in status["trouble"], 10)
+        one.refused("swap")
+        follow(two, two.status()["trouble"])
+        assert not two.wait_in_sync()["trouble"]
+        one.wait("content", lambda status: status["in_sync"] and not status["trouble"], 10)
+        one.ctl("swap")
+        write(two.wal / "file", b"x")
+
+
+def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
+    with TwoNodes("erh", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        place = two.places["wal"]
+        begin(nodes)
+        two.ctl("stop")
+        subprocess.run(["umount", place], check=True)
+        subprocess.run(["mount", "--bind", "-o", "ro", place, place], check=True)
+        two.ctl("start")
+        advice = two.wait("troubled", lambda status: status["has_disk_trouble"], 10)["trouble"]
+        follow(two, advice)
+        write(one.wal / "file", b"x")
         assert not two.wait_in_sync()["trouble"]
         assert (two.wal / "file").read_bytes() == b"x"
 
@@ -345,8 +393,6 @@ def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> N
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
         said = two.refused("promote")
         assert "takes no changes" in said
-        way_out = re.search("mount -o remount,rw [^`]+", said)
-        assert way_out is not None, said
-        subprocess.run(way_out[0].split(), check=True)
+        follow(two, said)
         two.ctl("promote")
         write(two.wal / "file", b"x")

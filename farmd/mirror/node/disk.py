@@ -8,13 +8,14 @@ import contextlib
 import errno
 import logging
 import os
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import FarmError, Refused
-from farmd.base.mounttable import MountTable
+from farmd.base.mounttable import MountEntry, MountTable
 from farmd.base.slots import reserve
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.covers import backing
@@ -104,8 +105,25 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
             raise Refused(each.path, cause, f"{mend}. Or promote the other node, unless it is primary") from error
 
 
-def _how_to_remount(place: Path) -> str:
-    return f"See `dmesg`; if the disk is sound, `mount -o remount,rw {place}`"
+def _how_to_remount(place: Path, first: str = "") -> str:
+    return f"See `dmesg`; if the disk is sound, run {first}`mount -o remount,rw {shlex.quote(str(place))}`"
+
+
+def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
+    """Advice that outlasts a restart of the agent. `own` is the agent's mount of the directory `path`.
+
+    A remount makes the file system writable, but of its mounts only the one that it names. At each start the agent
+    copies the administrator's mount with its "read-only", and no path leads to some of these copies (`compose`).
+    """
+    real = next((each for each in reversed(table.way_to(path)) if each.mount.device == own.mount.device), own)
+    is_hidden = real.path == path  # A remount there would reach only the cover.
+    if real is own or (is_hidden and real.is_writable and own.is_writable):
+        return _how_to_remount(own.path)
+    if own.is_writable and not is_hidden:
+        return _how_to_remount(real.path)
+    first = f"`farmctl mirror stop {name}` here, " + f"`umount {shlex.quote(str(path))}` (the cover), " * is_hidden
+    last = f"`farmctl mirror start {name}` (for a module's mirror see `fsck` in docs/mirror.md)"
+    return f"{_how_to_remount(real.path, first)}, then {last}"
 
 
 def why_shut_down(config: MirrorConfig, folder: Path) -> str:
@@ -126,15 +144,17 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     check = f"`dmesg` says why. {check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
     if cause := why_shut_down(config, folder):
         return f"{cause}; {check}"
-    options = {each.path: each.options for each in MountTable().entries}
+    table = MountTable()
+    mounts = {each.path: each for each in table.entries}
     for each in config.directories:
         place = backing(folder, each)
-        if place not in options:
+        if (own := mounts.get(place)) is None:
             return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
-        if "emergency_ro" in options[place]:  # Newer kernels show ext4 so after an error; older ones as "ro".
+        if "emergency_ro" in own.options:  # Newer kernels show ext4 so after an error; older ones as "ro".
             return f"the file system of {each.path} became read-only after an error; {check}"
-        if "ro" in options[place]:
-            return f"the file system of {each.path} is read-only. {_how_to_remount(place)}"
+        if "ro" in own.options or not own.is_writable:
+            step = _how_to_make_writable(config.name, Path(each.path), own, table)
+            return f"the file system of {each.path} is read-only. {step}"
     return ""
 
 
