@@ -9,11 +9,13 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
 from farmd.config import mirrorfile
 from farmd.config.mirrorfile import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
+from farmd.daemon.serverbackend import ServerBackend
 from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.covers import BACKING, NOTICE, cover, is_covered
@@ -619,6 +621,21 @@ def test_removing_the_package_warns_of_a_half_synced_copy(tmp_path: Path) -> Non
 
     (warning,) = done.stderr.splitlines()
     assert "no longer hides /srv/mixed from programs. Warning: this copy is half-synced" in warning
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_removing_the_package_shows_why_leave_fails_unless_there_is_no_cluster(tmp_path: Path, has_left: bool) -> None:
+    backend = MagicMock()
+    backend.name, backend._daemon.left = "node1", has_left
+    said = f"farmctl: {ServerBackend.outside(backend)}\n"
+    script = (Path(__file__).parents[2] / "packaging/debian/farmd.prerm").read_text().split("#DEBHELPER#")[0]
+    script = 'farmctl() { echo data; printf %s "$SAID" >&2; return 1; }\n' + script
+    script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}")
+
+    command = ["env", f"SAID={said}", "sh", "-c", script, "prerm", "remove"]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+
+    assert (done.stdout, done.stderr) == ("data\n", said * has_left)
 
 
 def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Path) -> None:
