@@ -56,6 +56,7 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
             write(one.data / str(number), b"x")
         one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"], 30)
         assert two.status()["consistent"]
+        two.wait("naming it", lambda status: "is full, so this copy is not brought" in status["trouble"], 10)
 
 
 def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forgets_that() -> None:

@@ -215,7 +215,7 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"the file system of node {config.other} takes no changes, so that node cannot take over. "
             f"`farmctl mirror status {config.name}` there says how to mend it"
         )
-    # Once the primary has gone on alone, the core's sentence names the full disk.
+    # Once the primary has gone on alone, its core's sentence names the full disk.
     secondary = agent.peer.hello if is_primary else agent.core.status()
     if in_sync and secondary is not None and secondary.full:
         return (
@@ -223,6 +223,8 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
             f"wait for up to {HANG_PEER_TIMEOUTS * config.peer_timeout_s:g} s, and then the primary goes on alone. "
             "Make room on that disk"
         )
+    if agent.core.phase is MirrorPhase.WAITING and agent.core.status().full and _peer_may_serve(agent):
+        return f"the disk of node {config.node} is full, so this copy is not brought up to date. Make room on that disk"
     return ""
 
 
