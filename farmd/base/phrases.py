@@ -19,9 +19,9 @@ def some_of(names: Sequence[str], most: int = 4) -> str:
     return listed(names if len(names) <= most else [*names[:most], f"{len(names) - most} more"])
 
 
-def counted(count: int, thing: str) -> str:
-    """`1 client`, `2 clients`."""
-    return f"{count} {thing}{'' if count == 1 else 's'}"
+def counted(count: int, thing: str, things: str = "") -> str:
+    """`1 client`, `2,000 clients`. `things` is the plural, if that is not `thing` with an s."""
+    return f"{count:,} {thing if count == 1 else things or thing + 's'}"
 
 
 def in_bytes(count: int) -> str:

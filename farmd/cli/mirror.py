@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
 from farmd.cli.mirrordirs import directories_of
@@ -339,7 +340,7 @@ def verify(
     result = _compare(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
-        differ = "1 file differs" if result["differences"] == 1 else f"{result['differences']} files differ"
+        differ = counted(result["differences"], "file differs", "files differ")
         cause = f"{differ}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
             step = (

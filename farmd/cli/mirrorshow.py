@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from farmd.base.phrases import in_bytes
+from farmd.base.phrases import counted, in_bytes
 from farmd.cli.output import duration
 from farmd.config.mirrorfile import MirrorConfig
 
@@ -99,11 +99,11 @@ def _work(data: dict[str, Any]) -> list[str]:
     """Lines about changes to send, the running or last resync, and trouble."""
     lines = []
     if data["dirty"]:
-        marked, files = in_bytes(data["dirty"]["bytes"]), data["dirty"]["files"]
+        marked, files = in_bytes(data["dirty"]["bytes"]), counted(data["dirty"]["files"], "file")
         if data["dirty"]["more"]:
-            lines.append(f"  to send     at least {marked} in {files} files; the resync will compare everything")
+            lines.append(f"  to send     at least {marked} in {files}; the resync will compare everything")
         else:
-            lines.append(f"  to send     {files} files may differ since the peer was lost")
+            lines.append(f"  to send     {files} may differ since the peer was lost")
     if data["resync"]:
         lines.append(f"  resync      {bar(data)}")
         if data["pace"]:
@@ -111,7 +111,8 @@ def _work(data: dict[str, Any]) -> list[str]:
             lines.append(f"  pace        {rate}: {data['pace']['why']}")
     elif data["last_resync"]:
         last = data["last_resync"]
-        moved = f"{in_bytes(last['bytes_moved'])} in {last['names']} files or folders, {duration(last['seconds'])}"
+        names = counted(last["names"], "file or folder", "files or folders")
+        moved = f"{in_bytes(last['bytes_moved'])} in {names}, {duration(last['seconds'])}"
         lines.append(f"  last resync {moved}")
     if data["trouble"]:
         lines.append(f"  trouble     {data['trouble']}")
@@ -128,7 +129,7 @@ def bar(data: dict[str, Any]) -> str:
         return data["why"] or ""
     share = work.get("share", 0.0)
     if "phase" not in work or not share:
-        return f"{work['what']}: {work.get('phase', 'connecting')}, {work.get('names', 0):,} names"
+        return f"{work['what']}: {work.get('phase', 'connecting')}, {counted(work.get('names', 0), 'name')}"
     filled = "#" * round(_WIDTH * share)
     to_go = f"{duration(work['eta_s'])} to go" if work["eta_s"] is not None else "time unknown"
     return f"{work['what']} [{filled:<{_WIDTH}}] {share:4.0%} {in_bytes(work['bytes_sent'])} sent, {to_go}"
@@ -138,12 +139,13 @@ def findings(what: str, result: dict[str, Any]) -> str:
     """The result of `verify` or `diff` as text."""
     counters = result["counters"]
     lines = [f"{one['kind']}: {one['path'] or '.'}" for one in result["findings"]]
-    compared = f"{counters['files_seen']:,} names compared"
+    compared = f"{counted(counters['files_seen'], 'name')} compared"
     if what == "verify":
-        verdict = "both copies are equal" if result["equal"] else f"{result['differences']:,} differ"
+        verdict = "both copies are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
         lines.append(f"{compared}: {verdict}" + (", and were made equal" if _mended(result) else ""))
     else:
-        moved = f"{counters['files_differing']:,} names differ, {in_bytes(counters['bytes_differing'])} would be sent"
+        differ = counted(counters["files_differing"], "name differs", "names differ")
+        moved = f"{differ}, {in_bytes(counters['bytes_differing'])} would be sent"
         lines.append(f"{compared}: {moved}; about {duration(result['estimate_s'])}")
     return "\n".join(lines)
 

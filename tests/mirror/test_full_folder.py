@@ -83,7 +83,7 @@ def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
         if how == "by the primary":
             FlagFile(two.state / "m" / VERIFIED).clear()
         two.start()
-        two.wait("knowing it again", lambda status: "found 1 differences" in status["trouble"])
+        two.wait("knowing it again", lambda status: "found 1 difference" in status["trouble"])
 
 
 def test_everything_is_compared_and_mended_without_a_memo(tmp_path: Path) -> None:

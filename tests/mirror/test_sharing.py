@@ -222,7 +222,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
         assert "0 files differ, 1 could not be compared" in said
         assert "`farmctl mirror swap m`" in said
         verdicts = [event["text"] for event in one.status()["events"] if event["type"] == "mirror.verified"]
-        assert verdicts == ["1 names could not be compared; of the others, 0 differences"]
+        assert verdicts == ["1 name could not be compared; of the others, 0 differences"]
         if obeys:
             one.ctl("swap")
             two.wait("leading", lambda status: status["role"] == "primary")

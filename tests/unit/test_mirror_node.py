@@ -608,7 +608,7 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
         assert not memo.exists()
         assert "cannot know which copy is right: save both versions of these files outside" in shown()
         primary.trouble = secondary.trouble = "it failed"
-        assert shown(in_sync=False) == "it failed. Also, the last verify found 1 differences"
+        assert shown(in_sync=False) == "it failed. Also, the last verify found 1 difference"
         primary.trouble = secondary.trouble = ""
         if ends_by == "resync":
             monkeypatch.setattr(primary.resync, "run_pass", AsyncMock(return_value=(_COUNTERS, [])))
@@ -641,9 +641,9 @@ def test_a_verify_that_cannot_look_again_keeps_what_it_found(
                 await agent.comparisons._verify(Verify(1, False))
             return agent.resync.last_verify.trouble(in_sync=False)
 
-        assert await verify(after_s=0) == "the last verify found 0 differences, and could not compare 1 names"
-        assert await verify(after_s=100) == "the last verify found 1 differences"
-        assert await verify(after_s=0) == "the last verify found 1 differences"
+        assert await verify(after_s=0) == "the last verify found 0 differences, and could not compare 1 name"
+        assert await verify(after_s=100) == "the last verify found 1 difference"
+        assert await verify(after_s=0) == "the last verify found 1 difference"
 
     (tmp_path / "table").touch()
     with scoped(os.open(tmp_path, os.O_RDONLY)) as root:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.lineformat import Message
+from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.peer import MirrorPeer
@@ -102,8 +103,8 @@ class LastVerify:
         """
         if not (self.differences or self._not_compared):
             return ""
-        found = f"the last verify found {self.differences} differences"
-        found += f", and could not compare {self._not_compared} names" * bool(self._not_compared)
+        found = f"the last verify found {counted(self.differences, 'difference')}"
+        found += f", and could not compare {counted(self._not_compared, 'name')}" * bool(self._not_compared)
         if self._is_damaged:
             found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
         step = (

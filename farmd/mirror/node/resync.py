@@ -24,6 +24,7 @@ from typing import Any
 from farmd.base.errors import FarmError, PeerError, TimedOut
 from farmd.base.handles import through
 from farmd.base.lineformat import Message
+from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.keys import Keys, node_name
@@ -233,7 +234,8 @@ class Resync:
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
-            cause = f"the primary's disk cannot read {len(bad)} files or folders ({why.lower()}), the first is {first}"
+            names = counted(len(bad), "file or folder", "files or folders")
+            cause = f"the primary's disk cannot read {names} ({why.lower()}), the first is {first}"
             step = (
                 "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
                 "If they have not changed since the copies were in sync, copy them from there over those on the "
@@ -241,7 +243,7 @@ class Resync:
             )
             raise SourceUnreadable("resync", cause, step)
         if counters["errors"] or counters["files_changing"]:
-            cause = f"{counters['errors'] + counters['files_changing']} names could not be compared"
+            cause = f"{counted(counters['errors'] + counters['files_changing'], 'name')} could not be compared"
             step = (
                 "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
                 "stop the program that holds a file lease (F_SETLEASE) on it or writes to it without the mirror"

@@ -30,6 +30,7 @@ from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
+from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.beneath import remove_tree, sync_file_system
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, beside, read_record
@@ -335,5 +336,6 @@ def _make_equal(source: Path, target: Path, excluded: tuple[str, ...]) -> None:
         counters = receiver.target(theirs.fileno(), theirs.fileno())
         sending.result()
     if counters.errors:
-        cause = f"{counters.errors} files or folders could not be restored from the snapshot"
+        names = counted(counters.errors, "file or folder", "files or folders")
+        cause = f"{names} could not be restored from the snapshot"
         raise FarmError(str(target), cause, SEE_LOG)

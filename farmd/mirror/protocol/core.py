@@ -60,6 +60,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+from farmd.base.phrases import counted
 from farmd.mirror.protocol import claims, execution, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import Command, Connect, Disconnect, MirrorEventType, Recover, StopAgent
@@ -364,7 +365,7 @@ class MirrorCore:
 
 
 def _verdict(ended: VerifyEnded) -> str:
-    differ = f"{ended.differences} differences"
+    differ = counted(ended.differences, "difference")
     if ended.not_compared:
-        return f"{ended.not_compared} names could not be compared; of the others, {differ}"
+        return f"{counted(ended.not_compared, 'name')} could not be compared; of the others, {differ}"
     return differ if ended.differences else "both copies are equal"
