@@ -95,12 +95,7 @@ class LocalFarm:
         )
         self._census = SocketCensus(config, self._hash_key, self._engine)
         if config.me.role is Role.NODE:
-            keeper = HostKeeper(config, self._hash_key, filter_, facts, self._engine, self._listeners, daemon.tell)
-            keeper.follow = None if configs.current.config.interfaces else daemon.start_again
-            self._interfaces = keeper.interfaces
-            daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
-            daemon.add(self._census)
-            daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
+            self._add_serving_parts(facts, nodes)
         daemon.add(CloneWatch(configs, daemon.tell))
         daemon.add(lockout := Lockout(config, self._engine, daemon.tell))
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
@@ -136,6 +131,16 @@ class LocalFarm:
             return None
         self._daemon.add(part := BalancerFence(self._config))
         return part.fence
+
+    def _add_serving_parts(self, facts: Sequence[InterfaceFacts], nodes: ClusterNodes) -> None:
+        """The parts that a witness does not have, because it serves no clients."""
+        config, daemon = self._config, self._daemon
+        keeper = HostKeeper(config, self._hash_key, self._filter, facts, self._engine, self._listeners, daemon.tell)
+        keeper.follow = None if self._configs.current.config.interfaces else daemon.start_again
+        self._interfaces = keeper.interfaces
+        daemon.parts.insert(0, keeper)  # Problems that clients feel are shown first.
+        daemon.add(self._census)
+        daemon.add(PortWatch(config, self._engine, nodes, daemon.tell))
 
     def _add_desks(self, nodes: ClusterNodes) -> None:
         """The parts that tell of failovers, and that rehearse them."""

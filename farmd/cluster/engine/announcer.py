@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, Self
 
+from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.host import neighbour
 from farmd.host.linkioctl import mac_of
 from farmd.model.rules import Address
@@ -72,9 +73,13 @@ class Announcer:
         if has_moved or (news and self._speaks()):
             self.announce()
 
-    def move(self, virtual_mac: bytes | None) -> None:
-        """Another configuration is in force. The core says when neighbours shall hear of it."""
-        self._places = replace(self._places, virtual_mac=virtual_mac)
+    def move(self, before: EngineConfig | None, now: EngineConfig) -> None:
+        """Another configuration is in force. The core says when neighbours shall hear of it.
+
+        If both configurations have the same virtual MAC, the VIPs stay where they are: that may be the spare MAC.
+        """
+        if before is None or before.virtual_mac != now.virtual_mac:
+            self._places = replace(self._places, virtual_mac=now.virtual_mac)
 
     def announce(self) -> None:
         """Begin the rounds again, and return at once."""

@@ -274,12 +274,10 @@ class Engine:
             self._transport.send(datagram, to, astray)
 
     def _write_tables(self, config_id: ConfigId) -> None:
-        config, before = self._configs[config_id], None
+        config = self._configs[config_id]
         if self._tables is not None:
-            before = self._configs.get(self._tables.active)
+            self._announcer.move(self._configs.get(self._tables.active), config)
             self._tables.publish(config_id, () if self._listeners is None else self._listeners.listened(config.rules))
-        if before is None or before.virtual_mac != config.virtual_mac:  # Else VIPs at the spare MAC must stay there.
-            self._announcer.move(config.virtual_mac)
         if self._listeners is not None:  # Deferred: `set_rules` may call the core, whose commands still run.
             asyncio.get_running_loop().call_soon(self._listeners.set_rules, config.rules, len(config.settings.groups))
 
