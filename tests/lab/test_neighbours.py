@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 from farmd.config.farmconfig import Delivery
+from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
@@ -128,3 +129,18 @@ def test_a_new_configuration_leaves_the_vips_at_the_spare_mac(make_farm: MakeFar
     assert all_are_answered(farm), "the engine has announced the usual MAC"
     on(farm, "client1", "ip", "neigh", "flush", "all")
     assert all_are_answered(farm), "the filter has answered with the usual MAC"
+
+
+def test_a_mac_address_that_changed_while_farmd_was_stopped_is_announced(make_farm: MakeFarm) -> None:
+    farm = make_farm(delivery=Delivery.DIRECTED)
+    time.sleep(2)  # The announcements of the first view are over by then.
+    believe(farm, "client1", VIP, farm.lab.plan.host("node2").links[0].mac)
+    farm.lab.stop("node2")
+    namespace = farm.lab.plan.host("node2").namespace
+    farm.wait("farmd has ended", lambda: all(one.part is not ProcessRole.DAEMON for one in netns.processes(namespace)))
+    new = bytes.fromhex("02fa00010077")
+    on(farm, "node2", "ip", "link", "set", "eth0", "address", new.hex(":"))
+    farm.lab.start("node2")
+    nodes = {new, *(farm.lab.plan.host(node).links[0].mac for node in ("node1", "node3"))}
+    farm.wait("client1 knows a node's present address", lambda: known_mac(farm, "client1", VIP) in nodes, seconds=20)
+    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=20)
