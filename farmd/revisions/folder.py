@@ -43,7 +43,8 @@ def read(config: FarmConfig) -> ClusterFiles:
                 keys[name] = config.path.with_name(name).read_text()
         return ClusterFiles(shared(read_text(config.path)), keys, dict(modules_in(folder)))
     except OSError as error:
-        raise FarmError(str(folder.parent), f"it cannot be read: {reason(error)}", "Run farmd as root") from error
+        step = "Copy it from another server" if isinstance(error, FileNotFoundError) else "Run farmd as root"
+        raise FarmError(str(error.filename or folder.parent), f"it cannot be read: {reason(error)}", step) from error
 
 
 def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, StoredFile]]:

@@ -1000,3 +1000,10 @@ def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     cluster.away.add("node2")
     said = asyncio.run(api._change(request))["text"]
     assert ("If farmd is stopped on node2, start it" in said, "before they serve again" in said) == (serves, not serves)
+
+
+def test_a_lost_key_file_is_named(cluster: Cluster) -> None:
+    config = cluster.keepers["node0"].here()[0]
+    config.key_file.unlink()
+    with pytest.raises(FarmError, match=r"farm\.key: it cannot be read: .* Copy it from another server"):
+        folder.read(config)
