@@ -31,10 +31,14 @@ def reserve(path: Path, data: bytes, times: int = 1) -> None:
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)  # A mirror's receiver may have put a link or a device there, to have it written.
     with scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)) as fd:
-        btrfs.overwrite_in_place(fd)
-        for number in range(times):
-            write_all(fd, data, number * len(data))
-        os.fsync(fd)
+        try:
+            btrfs.overwrite_in_place(fd)
+            for number in range(times):
+                write_all(fd, data, number * len(data))
+            os.fsync(fd)
+        except OSError:
+            new.unlink()  # Else the unfinished file would keep the disk full.
+            raise
     os.rename(new, path)
     sync_folder(path.parent)
 

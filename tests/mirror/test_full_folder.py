@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -46,6 +47,21 @@ def full(node: MirrorNode) -> Iterator[None]:
             (ballast / str(number)).touch()
     yield
     shutil.rmtree(ballast)
+
+
+def test_a_new_mirror_without_room_for_its_log_says_so_and_starts_when_there_is_room() -> None:
+    with TwoNodes("ffn", disks=DISKS, disk=WithFolderApart) as nodes, ThreadPoolExecutor() as pool:
+        two = nodes.two
+        two.kill()
+        for name in ("record", "journal"):
+            (two.state / "m" / name).unlink(missing_ok=True)
+        (ballast := two.state / "ballast").write_bytes(bytes(20 << 20))
+        starting = pool.submit(two.start)
+        two.wait("told", lambda status: "cannot be used: No space left on device" in status.get("trouble", ""))
+        ballast.unlink()
+        starting.result()
+        begin(nodes)
+        assert not two.status()["trouble"]
 
 
 def test_a_node_remembers_that_its_disk_lost_a_write() -> None:

@@ -27,7 +27,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
@@ -245,11 +245,24 @@ class Agent:
             self._post_disk_failed()
         if self.resync.last_verify.differences:
             self.post(on.CopiesDisputed(True))
-        self.post(on.Recovered(log_usable=self.journal.recover(is_new=self.files.record.record is None)))
+        self.post(on.Recovered(log_usable=await self._recover_log()))
         if path := self.journal.bypassed:
             self.post(on.CopyTouched(path))
         if intact := self._event_if_unchanged():
             self.post(intact)
+
+    async def _recover_log(self) -> bool:
+        """`NodeJournal.recover`, again and again until the disk allows it. Meanwhile `status` names the cause."""
+        while True:
+            try:
+                is_usable = self.journal.recover(is_new=self.files.record.record is None)
+            except OSError as error:
+                cause = f"the activity log {self.journal.path}, a file of 32 MiB, cannot be used: {reason(error)}"
+                self.trouble = f"{cause}. Mend that: the mirror then starts by itself"
+                await asyncio.sleep(_RETRY_S)
+            else:
+                self.trouble = "" if self.trouble.startswith("the activity log") else self.trouble
+                return is_usable
 
     def _persist(self, command: do.Persist) -> None:
         self.files.record.write(command.record)
