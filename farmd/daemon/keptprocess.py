@@ -18,6 +18,7 @@ from farmd.base.lineformat import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.host.processes import state_of, up_since_ms
+from farmd.stories.sentence import ENDED_UNWATCHED
 
 NOT_STARTED = "it did not start: "
 """How the cause of a failed start begins."""
@@ -79,7 +80,7 @@ class KeptProcess:
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
             if is_wanted() and self._has_run_since_boot() and await self._look() is None:
-                self._tell("lost", f"the process of {self._name} ended while no farmd watched it; starting another")
+                self._tell("lost", f"the process of {self._name} {ENDED_UNWATCHED}; starting another")
             while True:
                 began_s = now_s()
                 line = await self._look()

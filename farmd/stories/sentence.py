@@ -80,6 +80,8 @@ _ORDERED = {
 }
 LEFT = "gave its clients away"
 """The cause that a story gives for a node until that node is back and can tell more."""
+ENDED_UNWATCHED = "ended while no farmd watched it"
+"""What farmd says of a process whose end it finds at its own start."""
 _GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
@@ -116,7 +118,7 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     share = next((one for one in reversed(own) if one.kind == "module.share"), None)
     is_back = share is not None and bool(share.data.get("serves"))
     if is_back and share is not None:
-        end = f" It was well again after {span(share.at_ms - draft.began_ms)}."
+        end = f" It was well again after {_outage(share.at_ms - draft.began_ms, cause)}."
     elif kinds & set(_FOR_GOOD):
         end = f" Mend that, then run `farmctl module start {draft.module}`."
     elif "module.hands_over" in kinds:
@@ -213,8 +215,13 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if served is None:
         return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
     waited_ms = served.at_ms - since_ms
-    text += f" Clients waited {span(waited_ms)}."
+    text += f" Clients waited {_outage(waited_ms, cause)}."
     return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
+
+
+def _outage(lasted_ms: int, cause: str) -> str:
+    """The length of an outage. If no farmd saw its beginning, it began earlier than the story."""
+    return f"at least {span(lasted_ms)}" if ENDED_UNWATCHED in cause else span(lasted_ms)
 
 
 def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:

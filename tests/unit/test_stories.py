@@ -23,7 +23,7 @@ from farmd.model.storydata import StoryData
 from farmd.stories.book import QUIET_MS, Draft, StoryBook
 from farmd.stories.moments import FarmNames, Moment, moments_of, span, utc_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import tell
+from farmd.stories.sentence import ENDED_UNWATCHED, tell
 from farmd.stories.timeline import silence, timeline
 from tests.unit import farms
 
@@ -802,3 +802,9 @@ def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
 
     assert "waited up to" not in text
     assert text.endswith("Clients may have waited for some seconds before, until the fault was noticed.")
+
+
+def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound() -> None:
+    end = event(1, 0, "mirror.process.lost", mirror="web", cause=f"its mirror {ENDED_UNWATCHED}")
+    book, moments = hear("node1", [end, *KILLED])
+    assert "It was well again after at least " in tell(book.drafts[0], moments).text
