@@ -158,6 +158,8 @@ def _hindered(member: MemberData) -> Iterator[str]:
         why = share.get("hindrance")
         if why and not share["effective_weight"]:
             yield f"{member['name']} gets no new clients of group {share['group']} ({why})"
+        elif why == "unattended":
+            yield f"farmd does not run on {member['name']}, which keeps the clients of group {share['group']}"
         elif why and why != "recovering":
             yield f"no server can serve all of group {share['group']} ({why})"
 

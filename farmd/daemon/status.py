@@ -355,7 +355,7 @@ def _member_problems(
         do_without = "" if is_needed else f". To do without it: farmctl remove {member['name']}"
         yield ProblemData(
             severity="warning",
-            text=f"{member['name']} has left the farm: somebody ordered that, or the server shuts down",
+            text=f"{member['name']} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
             next_step=f"It comes back when it boots, or with `farmctl ready {member['name']}`{do_without}",
         )
     if member["state"] == MemberState.UNHEARD:

@@ -166,3 +166,9 @@ def test_a_node_without_farmd_is_named_in_a_farm_that_shares_no_clients() -> Non
     shown = farm_status(config, told, boot_ns(), LocalFacts(()))
     (problem,) = (one for one in shown["problems"] if "farmd does not run" in one["text"])
     assert problem["next_step"] == "Run `systemctl start farmd` on node2"
+
+
+def test_a_node_without_farmd_that_keeps_its_clients_is_no_outage() -> None:
+    shown = status(report(dict.fromkeys(farms.NODES, (Hindrance.UNATTENDED,)), {}))
+    assert "farmd does not run on node2, which keeps the clients of group default" in unhealthy(shown)
+    assert "no server can serve" not in str(unhealthy(shown))
