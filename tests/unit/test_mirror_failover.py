@@ -12,8 +12,12 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.mirrorfile import Directory, MirrorConfig
 from farmd.mirror.node.failover import FailoverCheck
+from farmd.mirror.node.noprimary import PrimaryWatch
 from farmd.mirror.protocol.arbiter import Register
+from farmd.mirror.protocol.events import PeerSaid
 from farmd.mirror.protocol.generation import Generation
+from farmd.mirror.protocol.messages import Hello, Resigned
+from farmd.mirror.protocol.state import MirrorPhase
 
 CONFIG = MirrorConfig("db", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800", "file:/a/db")
 NOW = Generation(3, 33)
@@ -92,3 +96,26 @@ def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
 
     two.failover.refuse_promotion()
     assert "node 2 has ack async" in one.failover.trouble()
+
+
+def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypatch: pytest.MonkeyPatch) -> None:
+    one, two = _pair()
+    two.hanging_disk = ""
+    monkeypatch.setattr("farmd.mirror.node.failover.why_unwritable", MagicMock(side_effect=["read-only", OSError]))
+    two.failover.tell()
+    two.failover.tell()
+    assert one.failover.is_peer_copy_unwritable
+
+
+def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> None:
+    agent = MagicMock()
+    watch = PrimaryWatch(agent)
+    agent.core.phase = MirrorPhase.SECONDARY
+    watch.note(PeerSaid(1, MagicMock(Hello, primary=True)))
+    agent.core.phase = MirrorPhase.CLAIMING
+    watch.note(PeerSaid(1, MagicMock(Resigned)))
+    assert agent.publish_event.call_count == 0
+    agent.core.phase = MirrorPhase.WAITING
+    watch.note(None)
+    watch.note(None)
+    assert agent.publish_event.call_count == 1

@@ -102,8 +102,10 @@ class FailoverCheck:
         """Tell the peer this node's settings, and what it has found."""
         agent, config = self._agent, self._agent.config
         if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
-            with suppress(OSError):  # If the check fails, as for lack of descriptors, the next message has the field.
+            try:
                 more["is_unreachable"] = bool(why_unwritable(config, agent.folder))
+            except OSError:  # A message without that field would let a swap go ahead. The next message comes soon.
+                return
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:

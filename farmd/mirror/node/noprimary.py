@@ -25,25 +25,30 @@ class PrimaryWatch:
         self._agent = agent
         self._had_primary = False
         """The peer has said that it is primary. Since then this node has neither reported its end nor taken over."""
+        self._news = ""
+        """What has become of that primary. The event waits while this node asks the arbiter for the role."""
 
     def note(self, event: Event | None) -> None:
         """Call this after the core has handled `event`."""
         said = event.message if isinstance(event, PeerSaid) else None
         if self._agent.core.phase is MirrorPhase.PRIMARY:
-            self._had_primary = False
+            self._had_primary, self._news = False, ""
         elif isinstance(said, Hello) and said.primary:
-            self._had_primary = True
+            self._had_primary, self._news = True, ""
         elif isinstance(said, Hello | Resigned):
             self._report("has stopped being primary:")
         elif isinstance(event, PeerLost):
             asyncio.get_running_loop().call_later(self._agent.config.peer_timeout_s, self._report_loss, event.session)
+        elif self._news:
+            self._report(self._news)
 
     def _report_loss(self, session: int) -> None:
         if self._agent.peer.session == session:  # The peer has not connected again.
             self._report("was primary, and is lost: if it is down,")
 
     def _report(self, news: str) -> None:
-        if self._had_primary and self._agent.core.phase is MirrorPhase.WAITING:
-            self._had_primary = False
+        self._news = news if self._had_primary else ""
+        if self._news and self._agent.core.phase is MirrorPhase.WAITING:
+            self._had_primary, self._news = False, ""
             text = f"node {self._agent.config.other} {news} nobody serves until a node is promoted"
             self._agent.publish_event(PublishEvent(MirrorEventType.NO_PRIMARY, text, {}))
