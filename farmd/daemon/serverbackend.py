@@ -53,7 +53,9 @@ class ServerBackend:
             for kept in self._daemon.edits_aside()
         ]
         valid = "farm.toml is valid; what nodes must agree on is in force when all of them have it"
-        return Operation(accepted=not lost, text=". ".join(lost) or valid)
+        return Operation(
+            accepted=not lost, text=". ".join([*lost, "The files that are in place were reloaded"]) if lost else valid
+        )
 
     async def status(self) -> FarmStatus:
         """The status of a server without a farm: only its parts."""

@@ -112,8 +112,9 @@ def _how_to_remount(place: Path, first: str = "") -> str:
 def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
     """Advice that outlasts a restart of the agent. `own` is the agent's mount of the directory `path`.
 
-    A remount makes the file system writable, but of its mounts only the one that it names. At each start the agent
-    copies the administrator's mount with its "read-only", and no path leads to some of these copies (`compose`).
+    A remount makes the file system writable, and the one mount that it names; other mounts stay read-only.
+    At each start the agent clones the administrator's mount, with its flag "read-only". Some of these clones
+    have no path (`compose`), so nobody can remount them: only a restart of the agent replaces them.
     """
     real = next((each for each in reversed(table.way_to(path)) if each.mount.device == own.mount.device), own)
     is_hidden = real.path == path  # A remount there would reach only the cover.
@@ -138,7 +139,7 @@ def why_shut_down(config: MirrorConfig, folder: Path) -> str:
 
 
 def why_unwritable(config: MirrorConfig, folder: Path) -> str:
-    """Why no resync can reach this node's copy any more, and what to do; "" if it can."""
+    """Why this node's copy takes no changes, and what to do; "" if it takes them."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"
     check = f"`dmesg` says why. {check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"

@@ -22,7 +22,7 @@ from farmd.mirror.protocol.commands import MirrorEventType
 _LOOK_S = 0.2
 _ANSWER_S = 20.0
 _STOP_S = 60
-"""Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it asks systemd again and again for this time."""
+"""Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it keeps renewing this time limit."""
 _LAST_EVENTS = "last-events"
 _KEPT = (MirrorEventType.CUT_OFF, MirrorEventType.RESIGNED)
 """Other events would mislead after a boot: farmd takes them for news of the present agent."""

@@ -191,8 +191,8 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """What is wrong with this node's disks now; "" if nothing is known."""
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
-    if (unreachable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
-        return unreachable or _peers_hanging_disk(agent)
+    if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
+        return unwritable or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
     if silent_s > agent.config.peer_timeout_s:
         return (
