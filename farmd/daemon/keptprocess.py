@@ -17,7 +17,7 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
-from farmd.host.processes import state_of, up_since_ms
+from farmd.host.processes import is_ending, state_of, up_since_ms
 from farmd.stories.sentence import ENDED_UNWATCHED
 
 NOT_STARTED = "it did not start: "
@@ -182,7 +182,12 @@ class KeptProcess:
         """The line to the process, if one runs."""
         async with self._looking:
             if self._line is None or self._line.lost.is_set():
-                self._line = await Line.connect(self._socket, self._name)
+                line = await Line.connect(self._socket, self._name)
+                # The kernel may close a killed process's connections before it closes its listening socket.
+                if line and self._line and line.pid == self._line.pid and is_ending(line.pid):
+                    line.close()
+                    return None
+                self._line = line
                 if self._line is not None:
                     tasks = self._line.listen(self._on_event), self._end_if_it_hangs(self._line)
                     self._tasks = [asyncio.create_task(task) for task in tasks]

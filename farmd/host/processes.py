@@ -66,6 +66,13 @@ def state_of(pid: int) -> str:
     return ""
 
 
+def is_ending(pid: int) -> bool:
+    """Whether the kernel is taking this process down: it has the flag PF_EXITING. False if there is none."""
+    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
+        return bool(int(file.read().rpartition(b")")[2].split()[6]) & 0x4)
+    return False
+
+
 def up_since_ms() -> int:
     """When process 1 of this server was started: UTC in milliseconds since 1970."""
     with open("/proc/1/stat", "rb") as file:

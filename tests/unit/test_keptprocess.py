@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -16,6 +17,7 @@ from farmd.base.line import LineServer
 from farmd.daemon import keptprocess
 from farmd.daemon.keptprocess import KeptProcess
 from farmd.host.launch import LastingProcess, PlainProcesses
+from farmd.host.processes import is_ending
 
 
 def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_ended(
@@ -119,3 +121,34 @@ def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -
 
     asyncio.run(asyncio.wait_for(story(), 30))
     assert told == ["started", "found"]
+
+
+def test_a_process_that_is_dying_is_not_taken_over_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its connection has ended, and its listening socket has not yet."""
+    told, path = list[str](), tmp_path / "socket"
+
+    async def lose() -> None:
+        server = LineServer(path, AsyncMock())
+        await server.start()
+        program = LastingProcess("", "", ())
+        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda kind, _: told.append(kind), "")
+        await process.find(10)
+        for is_dying in (False, True):
+            monkeypatch.setattr(keptprocess, "is_ending", lambda _, is_dying=is_dying: is_dying)
+            await asyncio.sleep(0)  # The line's listener begins.
+            process.hang_up()
+            assert await process.ended(10)
+            await process.find(0.1)
+        await server.close()
+
+    asyncio.run(lose())
+    assert told == ["found", "found"]
+
+
+def test_the_kernel_says_that_a_process_is_ending() -> None:
+    with subprocess.Popen(["sleep", "60"]) as child:
+        assert not is_ending(child.pid)
+        child.kill()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert is_ending(child.pid)
+    assert not is_ending(child.pid)
