@@ -122,7 +122,7 @@ class ModuleKeeper:
             if before.services != self.config.services:
                 await self._application.start_services()
             self.machine.adopt()
-            self._outside.tell("module.adopted", "ran when farmd ended: farmd watches it again, without a restart")
+            self._outside.tell("module.adopted", "ran when farmd ended: farmd now checks whether it still runs")
             self._settle()
             return
         if may_run:

@@ -29,8 +29,8 @@ POINT = "mount"
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
-`farm-cover.service` makes it at boot, and so does an agent that ends outside a shutdown, unless it is killed.
-The next agent checks the covers, and removes it.
+`farm-cover.service` makes it at boot, and so does an agent that ends outside a shutdown while its mirror is
+still wanted; a killed agent cannot. The next agent checks the covers, and removes it.
 """
 
 

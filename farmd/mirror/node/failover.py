@@ -53,6 +53,8 @@ class FailoverCheck:
         self._heard_in_session: int | None = None
         self._answered = 0
         """The number of the last question that the peer has answered."""
+        self._is_unwritable = False
+        """The last check has found that this node's file system takes no changes."""
         agent.peer.handlers[_KIND] = self._hear
 
     # ---- reading and telling ----
@@ -102,10 +104,9 @@ class FailoverCheck:
         """Tell the peer this node's settings, and what it has found."""
         agent, config = self._agent, self._agent.config
         if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
-            try:
-                more["is_unreachable"] = bool(why_unwritable(config, agent.folder))
-            except OSError:  # A message without that field would let a swap go ahead. The next message comes soon.
-                return
+            with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
+                self._is_unwritable = bool(why_unwritable(config, agent.folder))
+        more["is_unreachable"] = self._is_unwritable
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
