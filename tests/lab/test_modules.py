@@ -51,7 +51,8 @@ def test_a_dead_application_is_started_again_at_once(web: LabModule) -> None:
 
     told = log_of(web.farm, "node2", before)
     assert "web restarts the application: no process nginx runs" in told
-    assert "web gives its clients away: " in told  # Either check may be the first: that of the process, or of the port.
+    causes = "no process nginx runs", "nothing listens on"  # Either check may be the first.
+    assert any(f"web gives its clients away: {cause}" in told for cause in causes), told
     assert web.data("node2")["decisions"][-1]["resources"] == {"proc.nginx": "down"}
 
 
