@@ -9,11 +9,13 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 _FRESH_S = 0.1
 """Checks that run within this time share one reading of /proc."""
 _AGAIN_S = 5.0
 """`any_end` never returns if it got no descriptor, so `end_of` calls it anew after this time."""
+_PF_EXITING = 0x4
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,38 +49,49 @@ def forget() -> None:
 def find(pid: int) -> ServerProcess | None:
     """The process `pid`; None if there is none, or only a zombie. Raises OSError if it cannot look."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            stat = file.read()
+        stat = _stat(pid)
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             command = file.read(4096).replace(b"\0", b" ").decode(errors="replace").strip()
     except (FileNotFoundError, ProcessLookupError, PermissionError):  # It has ended meanwhile, or is hidden.
         return None
-    name, _, rest = stat.partition(b"(")[2].rpartition(b")")
-    if rest.split(None, 1)[0] in (b"Z", b"X"):
-        return None
-    return ServerProcess(pid, name.decode(errors="replace"), command)
+    return None if stat.state in "ZX" else ServerProcess(pid, stat.name, command)
 
 
 def state_of(pid: int) -> str:
     """Its letter in proc(5): T if a signal has stopped it, D if it waits for its disk. "" if there is none."""
-    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        return file.read().rpartition(b")")[2].split(None, 1)[0].decode()
+    with suppress(OSError):
+        return _stat(pid).state
     return ""
 
 
 def is_ending(pid: int) -> bool:
-    """Whether the kernel is taking this process down: it has the flag PF_EXITING. False if there is none."""
-    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        return bool(int(file.read().rpartition(b")")[2].split()[6]) & 0x4)
+    """Whether the kernel is taking this process down. False if there is none."""
+    with suppress(OSError):
+        return bool(_stat(pid).flags & _PF_EXITING)
     return False
 
 
 def up_since_ms() -> int:
     """When process 1 of this server was started: UTC in milliseconds since 1970."""
-    with open("/proc/1/stat", "rb") as file:
-        ticks = int(file.read().rpartition(b")")[2].split()[19])
-    ago_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
+    ago_s = time.clock_gettime(time.CLOCK_BOOTTIME) - _stat(1).start_ticks / os.sysconf("SC_CLK_TCK")
     return round((time.time() - ago_s) * 1000)
+
+
+class _ProcStat(NamedTuple):
+    """Fields 2, 3, 9 and 22 of /proc/PID/stat, as proc(5) counts them."""
+
+    name: str
+    state: str
+    flags: int
+    start_ticks: int
+
+
+def _stat(pid: int) -> _ProcStat:
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        # The name stands in brackets, and may itself contain brackets and spaces.
+        name, _, rest = file.read().partition(b"(")[2].rpartition(b")")
+    fields = rest.split()
+    return _ProcStat(name.decode(errors="replace"), fields[0].decode(), int(fields[6]), int(fields[19]))
 
 
 async def end_of(pid: int) -> None:
