@@ -227,7 +227,7 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
             work.record.addresses.append(str(vip))
             work.save()
         _add_address(route, lo, vip)
-        work.changes.append(f"VIP {vip} is on lo")
+        work.changes.append(f"farmd has put VIP {vip} on lo")
 
 
 def _retired(work: _Work) -> list[Address]:

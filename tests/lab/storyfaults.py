@@ -41,8 +41,8 @@ max_loop = 1000
 script_timeout = "3s"
 failover = "full: if (custom.queue == down) then restart();"
 [[check]]
-script = "look"
-name = "look"
+script = "check-queue"
+name = "check-queue"
 interval = "500ms"
 timeout = "3s"
 fall = 2
@@ -132,7 +132,7 @@ class World:
             self._add(host.name, "db", _DB, _DB_START, {"dbworker": _DB_WORKER})
             self._add(host.name, "job", _JOB, _JOB_START)
         gateway = self.lab.plan.client_hosts[0].addresses[0].ip
-        self.web = LabModule(farm, _WEB.replace("@GATEWAY@", str(gateway)), {"look": _LOOK})
+        self.web = LabModule(farm, _WEB.replace("@GATEWAY@", str(gateway)), {"check-queue": _LOOK})
         self.run = self.web.run_dir(NODE)
         self.job_node = ""
 
@@ -326,7 +326,7 @@ FAULTS = (
     Fault("nginx listens on another port", "nothing listens", *_nginx(f"listen {PORT}", "listen 8099")),
     Fault("a firewall rule drops requests", "no answer", *_dropped("input", f"tcp dport {PORT}")),
     Fault("a script says what is wrong", "900 orders wait", *_file("why", "900 orders wait")),
-    Fault("a checking script hangs", "look gave no answer", *_file("hangs")),
+    Fault("a checking script hangs", "check-queue gave no answer", *_file("hangs")),
     Fault(
         "nginx is killed and cannot start for a while",
         "no process nginx",
