@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What a resync needs from C: digests of a file's blocks, lost writes, and holes.
+// Helpers for a resync: digest a file's blocks, detect a write that the disk has lost, make and keep holes.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

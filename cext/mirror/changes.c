@@ -55,7 +55,8 @@ bool change_run(struct worker *worker, const struct change_plan *plan)
 	}
 	if (!error && op->last_step)
 		error = op->last_step(worker, op);
-	op_done(worker->fs, op, event_after_io(worker->fs, error)); // EROFS may also come from a change of names
+	// Python is told of EIO and EROFS, also after a change of names: both mean that the disk fails.
+	op_done(worker->fs, op, event_after_io(worker->fs, error));
 	return true;
 }
 

@@ -37,8 +37,8 @@
 #define INODE_BUCKETS (1 << 18)
 #define NAME_BUCKETS  (1 << 17)
 
-struct reported {	   // what events have reported of one inode
-	bool inode, whole; // reported: its attributes; the whole file
+struct reported { // what events have reported of one inode
+	bool attributes, whole_file;
 	struct extent_set extents;
 };
 
@@ -136,7 +136,7 @@ struct mirror {
 	struct parts parts;
 	uint64_t mount_id; // of our own mount, so that no other at the same place is unmounted
 	pthread_t threads[MAX_WORKERS], sender, ack_thread, clock;
-	// The mount is ending, and no change may begin any more. change_run() reads this with changes_lock held.
+	// The mount is ending, and no change may begin. refuse_if_stopping() reads this with changes_lock held.
 	atomic_bool stopping;
 	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
 	atomic_bool synced;  // sync_here() has synced all that was written before the mount. Set after that sync

@@ -35,7 +35,7 @@ static void forget_old_reports(struct mirror *fs, struct inode *inode)
 	inode->reported_round = fs->report_round;
 	inode->names_reported = false;
 	for (int coarse = 0; coarse < 2; coarse++) {
-		inode->reported[coarse].inode = inode->reported[coarse].whole = false;
+		inode->reported[coarse].attributes = inode->reported[coarse].whole_file = false;
 		extents_clear(&inode->reported[coarse].extents);
 	}
 }
@@ -92,8 +92,8 @@ static void report_once(struct mirror *fs, int kind, struct inode *inode, bool c
 {
 	struct reported *reported = &inode->reported[coarse];
 	bool *is_reported = kind == MIRROR_EVENT_NAMES	 ? &inode->names_reported
-			    : kind == MIRROR_EVENT_INODE ? &reported->inode
-							 : &reported->whole;
+			    : kind == MIRROR_EVENT_INODE ? &reported->attributes
+							 : &reported->whole_file;
 
 	if (!*is_reported)
 		put_event(fs, kind, inode, coarse, 0, 0);

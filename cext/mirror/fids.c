@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The inodes that the primary may name, by fid.
+// The secondary's table of inodes. Its key is the fid: the number by which the primary's frames name an inode.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
@@ -50,7 +50,7 @@ void fid_drop(struct receiver *receiver, uint64_t fid)
 	free_inode(receiver, inode);
 }
 
-int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool data)
+int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool writable)
 {
 	struct bound_inode *inode = calloc(1, sizeof(*inode));
 	struct stat st;
@@ -75,7 +75,7 @@ int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool data
 	// So for such files the limit is 50 % higher.
 	if (receiver->open_files < receiver->open_limit + (st.st_nlink ? 0 : receiver->open_limit / 2)) {
 		inode->fd = fd;
-		inode->writable = data;
+		inode->writable = writable;
 		receiver->open_files++;
 	} else {
 		close(fd);

@@ -428,7 +428,7 @@ def test_each_table_of_transitions_is_on_the_page_of_its_room() -> None:
 @pytest.mark.parametrize("room", MAY_IMPORT)
 def test_a_design_page_has_terms_invariant_failures_and_roads_not_taken(room: str) -> None:
     text = (DESIGN / _design_pages()[room]).read_text()
-    terms, invariant, _ = text.partition("\n## ")[0].partition("**Never untrue:**")
+    terms, invariant, _ = text.partition("\n## ")[0].partition("**Always true:**")
     failures, roads = (
         text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
         for title in ("When something fails", "Roads not taken")

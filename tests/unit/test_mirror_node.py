@@ -41,7 +41,7 @@ from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable, TooM
 from farmd.mirror.node.snapshot import CopySnapshot
 from farmd.mirror.node.status import _trouble, _troubles
 from farmd.mirror.node.worker import ChildLoop
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Command,
@@ -58,6 +58,7 @@ from farmd.mirror.protocol.commands import (
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
+    ClaimAnswered,
     Event,
     Ordered,
     PeerConnected,
@@ -371,6 +372,31 @@ def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -
 
     asyncio.run(run())
     assert len(asked) == 2
+
+
+def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Path) -> None:
+    """A claim hangs at the old arbiter. The same claim must reach the new one, and only that one's answer counts."""
+    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.START), ordered=True)
+    granted, denied = RegisterAnswer(True, Register()), RegisterAnswer(False, Register())
+
+    async def run() -> list[Any]:
+        agent, posted, is_back = _agent(tmp_path), list[Any](), asyncio.Event()
+
+        async def late(*_: object) -> RegisterAnswer:
+            await is_back.wait()
+            return granted
+
+        with patch.object(agent, "post", posted.append):
+            agent.arbiter = AsyncMock(claim=late)
+            hanging = asyncio.create_task(agent.questions.ask(claim))
+            await asyncio.sleep(0)
+            agent.arbiter = AsyncMock(claim=AsyncMock(return_value=denied))
+            await agent.questions.ask(claim)
+            is_back.set()
+            await hanging
+        return posted
+
+    assert asyncio.run(run()) == [ClaimAnswered(claim.claim, denied)]
 
 
 def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(

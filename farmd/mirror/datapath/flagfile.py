@@ -23,7 +23,10 @@ from farmd.mirror.datapath.beneath import UnlessGone, open_regular
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")
 _HEAD = b"yes %08x\n"
-"""The file of a set flag begins so, with the checksum of the detail. The detail follows, and then zeros."""
+"""The file of a set flag begins so, with the checksum of the detail. The detail follows, and then zeros.
+
+The receiver (`syncs.c`) writes only `yes`: that flag is set, and has no detail.
+"""
 _HEAD_BYTES = len(_HEAD % 0)
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.mirror.datapath.removal FOLDER` forgets this node's part of a stopped mirror.
+"""`python -m farmd.mirror.datapath.removal FOLDER` removes a stopped mirror from this node.
 
 FOLDER, which holds the node's settings and state, is deleted. The replicated directories keep their files and are
 ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. In image mode the

@@ -68,7 +68,7 @@ class AddressWatch:
             # Not before the arbiter is made: the peer is told this setting, and then changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
-            if agent.questions.silence() is not None or agent.trouble.startswith(_STILL_OLD):
+            if agent.questions.error_while_claiming() is not None or agent.trouble.startswith(_STILL_OLD):
                 agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)

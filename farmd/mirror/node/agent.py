@@ -374,7 +374,7 @@ class Agent:
             async with asyncio.timeout(timeout_s):
                 await answer
         except TimeoutError as error:
-            if (silence := self.questions.silence()) is not None:
+            if (silence := self.questions.error_while_claiming()) is not None:
                 raise silence from error
             cause = f"it is not done after {timeout_s:g} s" + f" ({self.trouble})" * bool(self.trouble)
             name = type(order).__name__.lower().removesuffix("order")

@@ -157,7 +157,7 @@ class AgentCalls:
     async def _prepared(self, order: Promote) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
         agent = self._agent
-        if (silence := agent.questions.silence()) is not None:
+        if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
         await agent.primary.keep_covered()
         await self._wait_for_peer_or_its_loss()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
 
-The threads that take the kernel's requests and the agent's orders are idle in read(2), not on a lock. Without a
-deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for the peer
+Some threads take the kernel's requests and the agent's orders. When idle, they wait in read(2), not on a lock. Without
+a deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for the peer
 has a time limit.
 """
 

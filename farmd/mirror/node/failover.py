@@ -6,7 +6,7 @@ has a random tag. So if both nodes have the same generation, and each finds it a
 register, even if their `arbiter` settings differ.
 
 All this travels in the message `register`, which also says whether the sender's file system takes no changes
-(`is_unreachable`). A node sends it when it connects, and then every two seconds (`AddressWatch`). If its field `asks`
+(`_UNWRITABLE`). A node sends it when it connects, and then every two seconds (`AddressWatch`). If its field `asks`
 has a number, the peer reads the register at once, and replies with that number in `answers`.
 
 A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from farmd.mirror.node.agent import Agent
 
 _KIND = "register"
+_UNWRITABLE = "is_unreachable"
+"""The field that says that the file system takes no changes. Earlier releases know it by this name."""
 _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""
 _LOOK_S = 0.005
@@ -71,7 +73,9 @@ class FailoverCheck:
         reading = self._readings[arbiter]
         await asyncio.wait({reading}, timeout=_READ_S)
         if not reading.done():
-            self._note(arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the way to the arbiter")
+            self._note(
+                arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the network and the arbiter"
+            )
         return reading.result() if reading.done() else None
 
     async def _read(self, arbiter: Arbiter) -> Register | None:
@@ -106,7 +110,7 @@ class FailoverCheck:
         if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
-        more["is_unreachable"] = self._is_unwritable
+        more[_UNWRITABLE] = self._is_unwritable
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
@@ -124,7 +128,7 @@ class FailoverCheck:
 
         A peer of an earlier release is not asked: then the result is True.
         """
-        if not self._said("ack"):
+        if not self._said("ack"):  # Earlier releases send no "ack".
             return True
         question = self._questions = self._questions + 1
         self.tell(asks=question)
@@ -159,7 +163,7 @@ class FailoverCheck:
     @property
     def is_peer_copy_unwritable(self) -> bool:
         """The peer says that its file system takes no changes: see `why_unwritable`."""
-        return bool(self._said("is_unreachable"))
+        return bool(self._said(_UNWRITABLE))
 
     def trouble(self) -> str:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
@@ -204,6 +208,7 @@ class FailoverCheck:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.
 
         That is so if the peer had a weaker `ack`, or if it asked a real arbiter while this node's is `operator`.
+        Only this agent remembers what the peer has said: after its restart it refuses nothing.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:

@@ -26,7 +26,7 @@ class PrimaryWatch:
         self._had_primary = False
         """The peer has said that it is primary. Since then this node has neither reported its end nor taken over."""
         self._news = ""
-        """What has become of that primary. The event waits while this node asks the arbiter for the role."""
+        """The event's text: what has become of that primary. It is held back while this node asks the arbiter."""
 
     def note(self, event: Event | None) -> None:
         """Call this after the core has handled `event`."""

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a primary whether the application of its module may still run on the other server.
 
-Otherwise: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node 1 is resynced
-and gets the module back. That application then writes into the new files, from what it remembers of the old data.
+Without this warning: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node 1 is
+resynced and gets the module back. That application then writes into the new files, from what it remembers of the old
+data.
 
-Only mirrors of a module use this. For other mirrors `may_run` stays true, and has no effect.
+Only mirrors of a module use this. For other mirrors `might_run` stays true, and has no effect.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class OldApplication:
     """An application that has used this node's directory, or the peer's, under an earlier mount."""
 
     def __init__(self, peer: MirrorPeer) -> None:
-        self.may_run = True
+        self.might_run = True
         """True from this agent's start and from each promotion, until farmd says that the application has ended."""
         self._peer = peer
         self._said_in_session: int | None = None
@@ -29,24 +30,24 @@ class OldApplication:
         peer.handlers[_KIND] = self._hear
 
     @property
-    def may_run_there(self) -> bool:
+    def might_run_there(self) -> bool:
         """What the peer has said last over the present connection."""
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def note(self, event: MirrorEventType) -> None:
-        """At a promotion set `may_run`. When a resync starts, tell the peer: a resync comes before every handover."""
+        """At a promotion set `might_run`. When a resync starts, tell the peer: a resync comes before every handover."""
         if event is MirrorEventType.PRIMARY:
-            self.may_run = True
+            self.might_run = True
         elif event is MirrorEventType.RESYNC_STARTED:
             self._tell()
 
     def note_end(self) -> None:
         """farmd reports that the application on this node has ended. Tell the peer."""
-        self.may_run = False
+        self.might_run = False
         self._tell()
 
     def _tell(self) -> None:
-        self._peer.say({KIND: _KIND, "may_run": self.may_run})
+        self._peer.say({KIND: _KIND, "may_run": self.might_run})
 
     def _hear(self, message: Message) -> None:
         self._said_in_session = self._peer.session if message.get("may_run") is True else None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
 from farmd.base.lineformat import Message
+from farmd.mirror.node.arbiters import Arbiter
 from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
 from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
@@ -25,34 +26,45 @@ class ArbiterQuestions:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._under_way: set[ClaimRegister | ReadRegister] = set()
+        self._under_way: set[tuple[Arbiter, ClaimRegister | ReadRegister]] = set()
         self._error: FarmError | None = None
         """Why the arbiter has not answered the last question; None if it has."""
         self._may_claim_alone = asyncio.Event()
         """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
         self._may_claim_alone.set()
+        self._delay: asyncio.TimerHandle | None = None
         agent.peer.handlers["takes-over"] = self._delay_claim
 
     async def ask(self, question: ClaimRegister | ReadRegister) -> None:
-        """Ask the arbiter, and post its answer. A failure shows in the status; the core then repeats its question."""
-        if question in self._under_way:
-            return  # On a busy server, duplicates would slow each other down.
-        agent = self._agent
-        self._under_way.add(question)
-        try:
-            agent.post(await self._answer_to(question))
-            if self._error is not None and agent.trouble == reason_and_file(self._error):
-                agent.trouble = ""
-            self._error = None
-        except (OSError, FarmError) as error:
-            if not isinstance(error, FarmError):
-                error = FarmError("the arbiter", reason(error), "See that this server reaches it")
-            self._error = error
-            agent.trouble = reason_and_file(error)
-        finally:
-            self._under_way.discard(question)
+        """Ask the arbiter, and post its answer. A failure shows in the status; the core then repeats its question.
 
-    def silence(self) -> FarmError | None:
+        If the agent has changed its arbiter meanwhile, the answer is dropped. Otherwise: 1. the new arbiter lets the
+        peer be primary; 2. the old arbiter's late answer lets this node be primary, too.
+        """
+        agent, arbiter = self._agent, self._agent.arbiter
+        if (arbiter, question) in self._under_way:
+            return  # On a busy server, duplicates would slow each other down.
+        self._under_way.add((arbiter, question))
+        answer: ClaimAnswered | RegisterRead | FarmError
+        try:
+            answer = await self._answer_to(question, arbiter)
+        except OSError as error:
+            answer = FarmError("the arbiter", reason(error), "See that this server reaches it")
+        except FarmError as error:
+            answer = error
+        finally:
+            self._under_way.discard((arbiter, question))
+        if arbiter is not agent.arbiter:
+            return
+        if isinstance(answer, FarmError):
+            self._error, agent.trouble = answer, reason_and_file(answer)
+            return
+        agent.post(answer)
+        if self._error is not None and agent.trouble == reason_and_file(self._error):
+            agent.trouble = ""
+        self._error = None
+
+    def error_while_claiming(self) -> FarmError | None:
         """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
         if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
             return None
@@ -64,14 +76,15 @@ class ArbiterQuestions:
         """Let a claim to go on alone be sent at once again: see `_delay_claim`."""
         self._may_claim_alone.set()
 
-    async def _answer_to(self, question: ClaimRegister | ReadRegister) -> ClaimAnswered | RegisterRead:
-        agent = self._agent
+    async def _answer_to(
+        self, question: ClaimRegister | ReadRegister, arbiter: Arbiter
+    ) -> ClaimAnswered | RegisterRead:
         if isinstance(question, ReadRegister):
-            return RegisterRead(await agent.arbiter.read())
+            return RegisterRead(await arbiter.read())
         if question.claim.reason is ClaimReason.ALONE:
             await self._may_claim_alone.wait()
-        with agent.promotion_times.part(ClaimRegister):
-            return ClaimAnswered(question.claim, await agent.arbiter.claim(question.claim, question.ordered))
+        with self._agent.promotion_times.part(ClaimRegister):
+            return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.ordered))
 
     def _delay_claim(self, _: Message) -> None:
         """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
@@ -80,4 +93,6 @@ class ArbiterQuestions:
         client reaches it; 3. the peer, which has the clients, is denied the register and cannot serve.
         """
         self._may_claim_alone.clear()
-        asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self.end_delay)
+        if self._delay is not None:
+            self._delay.cancel()
+        self._delay = asyncio.get_running_loop().call_later(_CLAIM_DELAY_S, self.end_delay)

@@ -61,7 +61,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "split": status.split_brain,
         "newer": status.newer,
         "full": status.full,
-        "old_application": agent.old_application.may_run and status.phase in _NOT_IN_USE,
+        "old_application": agent.old_application.might_run and status.phase in _NOT_IN_USE,
         "image_full": is_image_full(config, agent.files.image),
         "gate": status.gate.value,
         "ack": config.ack,
@@ -162,7 +162,7 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> dict[str, Any]
     of_disk = _disk_trouble(agent, in_sync=in_sync)
     found = agent.resync.last_verify.trouble(in_sync=in_sync)
     # While a promotion waits for the arbiter, `agent.trouble` already says that the arbiter is silent.
-    of_failover = "" if agent.questions.silence() else agent.failover.trouble()
+    of_failover = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
     of_secondary = _secondarys_disk_trouble(agent, in_sync=in_sync)
     troubles = of_disk or _trouble(agent, connected=connected), of_secondary, found, of_failover
     return {
@@ -264,7 +264,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "consistent": hello.consistent if hello else None,
         "generation": str(hello.generation) if hello else None,
         "full": hello.full if hello else None,
-        "old_application": agent.old_application.may_run_there,
+        "old_application": agent.old_application.might_run_there,
         "lacks_arbiter": bool(agent.failover.peer_fault),
     }
 

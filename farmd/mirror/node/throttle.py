@@ -27,7 +27,7 @@ class Throttle:
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
         self._before: dict[str, float] = {}
         self._usual: dict[str, float | None] = {}
-        """The latencies that were measured last while no resync ran."""
+        """The latencies of the last second before the resync; None for a kind of operation that did not occur in it."""
         self._controller: Controller | None = None
 
     async def run(self) -> None:
@@ -54,7 +54,11 @@ class Throttle:
         await self._resync.pace(self._controller.limit_bytes_s)
 
     def _new_latencies(self, stats: Message) -> dict[str, float | None]:
-        """Average nanoseconds of writes and syncs. None if an average is unchanged: there was no such operation."""
+        """Average nanoseconds of writes and syncs; None for a kind that seems not to have occurred.
+
+        That is inferred from an average that is 0 or has not changed, in whole microseconds. A steady load can repeat
+        its average by chance. The rate then rises for one tick too many.
+        """
         fresh = {kind: stats[kind] * 1000.0 for kind in _KINDS if kind in stats}
         before, self._before = self._before, fresh
         return {kind: ns if ns and ns != before.get(kind) else None for kind, ns in fresh.items()}

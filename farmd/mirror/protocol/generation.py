@@ -90,7 +90,7 @@ def relation(mine: Generation, my_history: History, theirs: Generation, their_hi
 
 
 def newer(mine: Generation | None, theirs: Generation | None) -> str:
-    """Which copy has data that the other lacks: `this`, `peer` or `neither`.
+    """Which copy has the higher epoch: `this`, `peer` or `neither`.
 
     Pass None for a copy that is not consistent. The copies must not have diverged.
     """

@@ -19,7 +19,10 @@ class HandshakeResult(StrEnum):
     WAIT = "wait"
     """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
-    """This node is primary, but the peer has a later state of its copy: it took over, or this node was restored."""
+    """This node is primary, but the peer has a later state of its copy: it took over, or this node was restored.
+
+    If this node acknowledges writes alone, the result is SPLIT_BRAIN instead.
+    """
     SPLIT_BRAIN = "split-brain"
     """Each copy has writes that the other does not know. The administrator chooses which counts."""
     FOREIGN = "foreign"
@@ -43,7 +46,8 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 def compare(mine: Hello, theirs: Hello) -> Relation:
     """How this node's copy relates to the peer's.
 
-    A copy that is not consistent is behind a consistent copy, even if it has the newer generation.
+    A copy that is not consistent is behind a consistent copy, even if it has the newer generation. Two copies that are
+    not consistent count as EQUAL.
     """
     if not theirs.consistent and mine.consistent:
         return Relation.AHEAD

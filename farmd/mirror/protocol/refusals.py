@@ -67,7 +67,7 @@ def restored(state: MirrorState) -> Refused:
     if theirs is not None and not theirs.consistent:
         step = (
             f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
-            f"that copy; then run `promote` on {peer}, and accept what it names"
+            f"that copy; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
         )
     return Refused(
         "promote",
@@ -86,7 +86,7 @@ def out_of_touch(state: MirrorState) -> Refused:
             f"{peer} was set up anew, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this node's files. To keep them, promote this node",
+            f"promote {peer} with `--accept first`: that deletes this node's files",
             Accept.STALE.word,
         )
     return Refused(

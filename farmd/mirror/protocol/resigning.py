@@ -32,7 +32,7 @@ def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
     """Begin to resign, or refuse that."""
     if order.force and state.disk_hangs and (waiting := state.resign_order) is not None and waiting is not order:
         doing = "stepping down without waiting for its disk: a later order had --force"
-        state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See its status."))
+        state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
         state.resign_order = order
         _leave_hanging_disk(state, now_ns)
     elif isinstance(order, Stop):

@@ -26,18 +26,18 @@ def on_disks_synced(state: MirrorState, number: int) -> None:
     """The log wants to forget what both disks have: begin to raise the tally, if the peer follows this node."""
     if state.peer_sync not in {PeerSync.NONE, PeerSync.ASKED}:
         state.tally_goal, state.sync_number = state.record.tally + RESTORED_GAP, number
-        _raise(state)
+        _next_step(state)
 
 
 def on_hello(state: MirrorState, theirs: Hello) -> None:
-    """A target or secondary takes the primary's tally if that is higher. A primary takes its next step (`_raise`)."""
+    """A target or secondary takes the primary's tally if that is higher. A primary takes its next step."""
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
-        _raise(state)
+        _next_step(state)
     elif theirs.tally is not None and theirs.tally > state.record.tally:
         state.persist(tally=theirs.tally)
 
 
-def _raise(state: MirrorState) -> None:
+def _next_step(state: MirrorState) -> None:
     """When the peer has this node's tally: add one, or at the goal let the log forget. Until then do nothing.
 
     If the peer's release keeps no tally (before commit 78e2d287), the log may forget at once.

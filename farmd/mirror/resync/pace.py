@@ -9,8 +9,8 @@ ceiling, so a resync never stands still. It may still not end if applications wr
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
 the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
-load. They would then never reach their old speed, and the rate would never rise. DRBD's dynamic resync controller has
-the same aim.
+load. Without that, they would never seem fast enough, and the rate would never rise. DRBD's dynamic resync controller
+has the same aim.
 """
 
 from __future__ import annotations

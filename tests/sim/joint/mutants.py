@@ -192,7 +192,7 @@ HUNTS: dict[JointMutant, Hunt] = {
         "with old data",
     ),
     _M.HANDED_BACK: Hunt(
-        _with((OldApplication, "may_run_there", False)),
+        _with((OldApplication, "might_run_there", False)),
         aimed.given_back_while_farmd_hangs,
         Third.WITNESS,
         "taken away and came back",
