@@ -53,6 +53,8 @@ class Registers(Part):
         self._program = LastingProcess(UNIT, "farmd.registers.server", words, folder / "log")
         self._launcher, self._tell = launcher, tell
         self._disk = VoterDisk(folder)
+        self._uncopied = folder / "uncopied"
+        """This file exists from a change of voters without a copy until a copy has succeeded."""
         self._trouble = {"start": "", "copy": ""}
 
     @staticmethod
@@ -107,11 +109,22 @@ class Registers(Part):
         if await self._copied(CopyRegisters(random_bits, roll.settled)):
             return True
         # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
-        return all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
+        meet = all(_always_meet(voters, roll.lists[-1]) for voters in roll_for_registers(read_roll(old)).lists)
+        return meet and await asyncio.to_thread(self._go_without_copy, old)
+
+    def _go_without_copy(self, old: str) -> bool:
+        """Note that the roll `old` is left without a copy. False if an earlier roll was, too: the changes add up."""
+        with suppress(OSError):
+            if not self._uncopied.exists():
+                replace_file(self._uncopied, old.encode())
+            return self._uncopied.read_text() == old
+        return False
 
     async def _fill_disk(self) -> None:
-        """If this disk is new, copy all registers to it."""
+        """If this disk is new, copy all registers to it. Also make up for a copy that failed when voters changed."""
         with suppress(OSError, ValueError):  # Tried again soon.
+            if await asyncio.to_thread(self._uncopied.exists) and await self._copied(CopyRegisters(random_bits)):
+                await asyncio.to_thread(self._uncopied.unlink)
             while await asyncio.to_thread(self._disk.forgot):
                 await asyncio.sleep(_NEW_DISK_S)
                 if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):

@@ -44,7 +44,11 @@ class EtcdStore:
         return _text(f"{self._prefix}/{name}".encode())
 
     def _ask(self, path: str, question: Mapping[str, Any]) -> dict[str, Any]:
-        """Ask etcd's members in turn until a member answers. Raises PeerError if none does."""
+        """Ask etcd's members in turn until a member answers. Raises PeerError if none does.
+
+        A member that fails is asked last from then on. So a transaction, which only the first member gets, goes to the
+        member that has answered the reading before it.
+        """
         last: object = "no host"
         for host in self._hosts:
             try:
@@ -54,6 +58,7 @@ class EtcdStore:
                 return self._post(host, path, question)
             except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
                 last, self._token = error, ""
+                self._hosts = sorted(self._hosts, key=host.__eq__)
                 if path.endswith("txn"):
                     break  # this member may have made the change; the next member would then report a conflict
         raise no_answer(self._place, last)

@@ -28,7 +28,8 @@ be lost, late, repeated, in any order; every process may die at any time.
 3. *Accept.* When a quorum has the value on disk, the change is done. No voter answers before its disk has it.
 4. *Roll.* A voter promises and accepts only if the question has the same lists of voters as the roll on its disk. The
    rolls' numbers may differ. A voter writes a roll that drops an old list only after every register was copied to a
-   quorum of both the old and the new list (`copying`).
+   quorum of both the old and the new list (`copying`). If copying fails, one change of voters may go ahead without it,
+   provided that every old majority shares a voter with every new one. The next change must wait for a copy.
 5. *Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it
    has every register, and old changes have timed out. If too few voters remember, the register is blank, and a change
    is done only when *every* voter has written it.

@@ -28,8 +28,8 @@ class StoredValue:
 class RegisterStore(Protocol):
     """A store of registers.
 
-    Its methods block for `ANSWER_S` at most, and raise PeerError if the store does not answer. The store may have made
-    the change all the same.
+    Its methods raise PeerError if the store does not answer within some seconds. The store may have made the change all
+    the same. A shared folder that hangs can block without limit, so callers need a timeout of their own.
 
     Callers never write the same value twice: each value contains a count of its register's changes.
     """

@@ -28,6 +28,10 @@ Places = Mapping[NodeId, tuple[str, int]]
 """Host and port of each voter."""
 _ROUND_S = 0.7
 """If no answer comes for this many seconds, the caller begins its attempt anew."""
+_WRITE_S = 2.0
+"""The same while voters write and none has refused. A new attempt would only make a slow disk write again."""
+_SWAP_S = 5.0
+"""Seconds for a whole change, in which each voter writes twice. Must stay well below the wait of a new disk, 10 s."""
 _MOST_BYTES = 1 << 16
 _Asked = asyncio.Task[tuple[NodeId, VoterAnswer | None]]
 
@@ -73,12 +77,14 @@ class VoterConnections:
         for task in waiting:
             self._asked.add(task)
             task.add_done_callback(self._asked.discard)
+        patience_s = _WRITE_S if any(ask.roll is not None for ask in asks) else _ROUND_S
         while waiting and answered and not caller.is_outbid:
-            answered, waiting = await asyncio.wait(waiting, timeout=_ROUND_S, return_when=asyncio.FIRST_COMPLETED)
+            answered, waiting = await asyncio.wait(waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
             for task in answered:
                 voter, answer = task.result()
                 if answer is not None:
                     caller.take_answer(voter, answer)
+                    patience_s = patience_s if answer.granted else _ROUND_S
             if caller.done or list(caller.asks()) != asks:
                 return
         await asyncio.sleep(random.uniform(0.01, 0.1))  # else two callers could outbid each other for ever
@@ -166,17 +172,17 @@ class VotersStore:
 
     def read(self, name: str) -> StoredValue:
         """See `RegisterStore`."""
-        return _stored(self._carry_out(Change(name, None, b"", random_bits)).value or b"")
+        return _stored(self._carry_out(Change(name, None, b"", random_bits), ANSWER_S).value or b"")
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """See `RegisterStore`. The value is on the disks of a majority on return."""
-        change = self._carry_out(Change(name, old.data, new, random_bits))
+        change = self._carry_out(Change(name, old.data, new, random_bits), _SWAP_S)
         if change.granted is None:
             raise PeerError("the voters", "somebody else changed the register at the same time", "Try it again")
         return _stored(new) if change.granted else None
 
-    def _carry_out(self, change: Change) -> Change:
-        asyncio.run_coroutine_threadsafe(self._voters.carry_out(change), self._loop).result()
+    def _carry_out(self, change: Change, within_s: float) -> Change:
+        asyncio.run_coroutine_threadsafe(self._voters.carry_out(change, within_s), self._loop).result()
         return change
 
 

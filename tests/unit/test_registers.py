@@ -117,6 +117,11 @@ def test_of_many_at_once_one_gets_it(store: RegisterStore) -> None:
     assert store.read("crowd") == winners[0]
 
 
+def test_a_register_can_be_changed_while_the_first_member_of_etcd_is_down(emulator: str) -> None:
+    store = open_store(f"etcd://127.0.0.1:9,{emulator}", {})
+    assert store.swap("one", store.read("one"), b"first") is not None
+
+
 @pytest.mark.parametrize("place", ["http://127.0.0.1:9/bucket", "etcd://127.0.0.1:9", "file:/nowhere/at/all"])
 def test_a_store_that_is_away_says_so(place: str) -> None:
     with pytest.raises(PeerError, match="does not answer"):

@@ -7,6 +7,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -142,6 +143,45 @@ def test_registers_go_along_with_the_voters_and_onto_a_new_disk(folder: Path, mo
         async with _asking(folder, NodeId(3)) as (_, store):
             assert await asyncio.to_thread(store.read, NAME) == value
 
+    asyncio.run(life())
+
+
+def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else: 1. voters 1 and 3 have a value; 2. voter 4 comes and 3 goes; 3. voters 2 and 4 know only an older value."""
+    monkeypatch.setattr(registers, "_COPY_S", 0.3)
+    ballots = [Ballot(counter, NodeId(1), BootId(1)) for counter in range(5, 9)]
+    coming = first_roll(ALL).founded().adding(ballots[0], ALL | {NodeId(4)})
+    going = coming.ended(ballots[1]).adding(ballots[2], ALL - {NodeId(3)} | {NodeId(4)})
+    first = roll_text(coming), roll_text(coming.ended(ballots[1]))
+    second = roll_text(going), roll_text(going.ended(ballots[3]))
+
+    async def life() -> None:
+        unreachable: Places = dict.fromkeys(ALL, ("127.0.0.1", 9))
+        assert await _daemon_part(folder, unreachable).before_roll(*first)
+        assert await _daemon_part(folder, unreachable).before_roll(*first), "the roll's write may have failed"
+        assert not await _daemon_part(folder, unreachable).before_roll(*second)
+        async with _running(folder, *ALL) as places:
+            await _daemon_part(folder, places)._fill_disk()
+        assert await _daemon_part(folder, unreachable).before_roll(*second)
+
+    asyncio.run(life())
+
+
+def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A witness on an SD card: each attempt was begun anew before its write had ended, so nobody was promoted."""
+    write = VoterDisk._write
+
+    def slowly(disk: VoterDisk, name: str, cell: Any) -> None:
+        time.sleep(0.9 if "state2" in disk._folder.parts else 0)
+        write(disk, name, cell)
+
+    async def life() -> None:
+        async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
+            assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first") is not None
+
+    monkeypatch.setattr(VoterDisk, "_write", slowly)
     asyncio.run(life())
 
 
