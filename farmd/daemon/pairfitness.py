@@ -155,7 +155,9 @@ class PairFitness:
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 port = f"{rule.ports.start}/{rule.protocol}"
                 return f"{before}another program listens on port {port}", "End that program: `ss -lnp` names it"
-        copy = next(iter((await self._mirrors.status(self._config.name))["copies"].values()))
+        if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
+            raise Refused(f"module {self._config.name}", "its mirror does not answer", "Wait for the next check")
+        copy = next(iter(copies.values()))
         argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""

@@ -86,6 +86,8 @@ class ModuleKeeper:
         self._cause = ""
         """What was wrong last, until the application is well again."""
         self._abandoning: asyncio.Task[None] | None = None
+        self._was_killed = False
+        """`allow` has killed the application, and not allowed it since. A second kill would hit its stop scripts."""
         self._rest: asyncio.TimerHandle | None = None
         self._only: tuple[str, ...] = ()
         """The services that the next restart is about; none: all."""
@@ -218,11 +220,13 @@ class ModuleKeeper:
 
     def allow(self, allowed: bool, *, at_once: bool) -> None:
         """Modes `mirror` and `light`: the application may run on this node, or must not. `at_once`: it is killed."""
-        if allowed is self.machine.allowed:
-            return
-        if at_once and self.machine.runs:
+        if allowed:
+            self._was_killed = False
+        elif at_once and self.machine.runs and not self._was_killed:  # Also if an orderly stop has begun.
+            self._was_killed = True
             self._abandoning = asyncio.create_task(self._application.abandon(), name=f"end of {self.config.name}")
-        self._execute(self.machine.allow(allowed, at_once=at_once))
+        if allowed is not self.machine.allowed:
+            self._execute(self.machine.allow(allowed, at_once=at_once))
 
     def note_others(self, *, can: bool) -> None:
         """Whether another node could run the application now, or, in mode farm, serves its clients."""

@@ -7,8 +7,8 @@ module's clients. A *person* decides about loss.
 
 `look` takes what is so now: the copy, the view, the application. It answers with one order to the mirror at most, and
 whether the application may run. It is called after each change and each second. It decides by what it sees, not by what
-happened before, so a restart of farmd or a lost event loses nothing. Only the edge "the peer has left the view" is
-remembered.
+happened before, so safety rests on no memory. A restart of farmd forgets timers, an ordered swap, and that a handover
+was tried.
 """
 
 from __future__ import annotations
@@ -184,7 +184,7 @@ class TakeoverMachine:
         self._refusal: Obstacle | None = None
         self._handing = False
         self._went = False
-        """It was handed over. If it is back for the same reason, the other node does not want it."""
+        """A swap was carried out or refused. It is not repeated for the same reason: each try stops the application."""
 
     @property
     def obstacle(self) -> Obstacle:

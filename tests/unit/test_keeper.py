@@ -311,6 +311,35 @@ def test_what_a_restart_starts_without_its_files_is_killed(
     assert (units.running, hung) == (set(), [])
 
 
+def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else it may take minutes to end, and nobody serves meanwhile."""
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await keeper.begin()
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        killed = asyncio.Event()
+        kill = AsyncMock(side_effect=lambda _: killed.set())
+
+        async def stop(unit: str, timeout_s: float) -> None:
+            await killed.wait()
+
+        monkeypatch.setattr(systemd, "kill", kill)
+        monkeypatch.setattr(systemd, "stop", stop)
+        keeper.allow(False, at_once=False)
+        await asyncio.sleep(0.01)
+        for _ in range(3):
+            keeper.allow(False, at_once=True)
+        await asyncio.wait_for(end(keeper), 20)
+        assert (keeper.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
+
+    asyncio.run(story())
+
+
 def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -112,3 +112,19 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
         asyncio.run(fitness._look(CopyRole.PRIMARY))
         running.kill()
     assert told == [f"still runs {program} as it was before an update"]
+
+
+def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
+    """The status of a silent agent names no copy. That ended the task, and all later warnings with it."""
+    config: Any = SimpleNamespace(name="db", units=(), rules=(), services=())
+    mirrors = AsyncMock(status=AsyncMock(return_value={}))
+
+    async def run() -> None:
+        checks = asyncio.create_task(
+            PairFitness(config, mirrors, AsyncMock(), "node2", Mock()).run(lambda: CopyRole.SECONDARY)
+        )
+        await asyncio.wait([checks], timeout=0.1)
+        mirrors.status.assert_awaited()
+        assert not checks.done()
+
+    asyncio.run(run())
