@@ -183,7 +183,7 @@ def _check_web(session: Session, names: Sequence[str]) -> None:
                 mute.remove(name)
         return not mute
 
-    if not wait_until(all_answer, _ANSWER_S):
+    if not (wait_until(all_answer, _ANSWER_S) or all_answer()):  # The last try raises what a member says itself.
         raise only_heard("new keys", mute)
 
 

@@ -141,7 +141,10 @@ class _Api:
                 client = request.headers.get("farmd-client", "")
                 if not await asyncio.to_thread(self._guard.may_administer, client):
                     caller = Caller(caller.name, AccessRole.CONTROL)
-                    step = "The cluster's keys are being changed: wait, or run `farmctl rekey` on a server"
+                    step = (
+                        f"The cluster's keys are being changed, or {self._backend.name} cannot read its farm.key. "
+                        "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl rekey` on a server"
+                    )
             if only and only != await _digest(request):  # The body is read only if the caller has a pass.
                 raise NotPermitted("your pass", "it is for another request", "Ask again")
             if not caller.role.may(path.role):

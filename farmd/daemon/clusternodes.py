@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import ssl
 import time
 from collections.abc import Mapping
@@ -24,8 +25,9 @@ from farmd.client import Answer, read_answer
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
-from farmd.daemon.part import ApiPath, Part
+from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.joining.caller import PORT, unreachable
+from farmd.model.answers import ProblemData
 from farmd.model.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY
 
@@ -64,15 +66,24 @@ class ClusterNodes(Part):
         """Whether an administrator's orders are accepted from this address.
 
         While the cluster gets new keys, only members may give such orders. A removed server still knows the old keys,
-        and could fetch the new keys with them.
+        and could fetch the new keys with them. Without a usable key file nobody can tell, so the same holds.
         """
-        with suppress(FarmError, ValueError):  # The key file is being edited, or the caller is the console.
+        with suppress(FarmError):
             if len(read_key_file(self._config.key_file).keys) == 1:
                 return True
+        with suppress(ValueError):  # The caller is the console.
             place = ip_address(client)
             place = getattr(place, "ipv4_mapped", None) or place
             return any(place in member.addresses for member in self._config.members)
         return False
+
+    async def show(self) -> PartStatus:
+        """A warning if the key file is lost. farmd and its engine go on with the keys that they have read."""
+        if await asyncio.to_thread(os.path.exists, self._config.key_file):
+            return PartStatus()
+        text = f"{self._config.key_file} is missing: `farmctl apply` and `reload` fail on {self._config.me.name}"
+        step = "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had"
+        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step)])
 
     async def call(
         self,

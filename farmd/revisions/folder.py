@@ -33,11 +33,12 @@ EDITED_KEY = "farm.key.edited"
 _STATE_DIR = re.compile(r"""(?m)^\s*state_dir\s*=\s*["'](.+?)["']""")
 
 
-def read(config: FarmConfig) -> ClusterFiles:
-    """The files of `config` as they are now. FarmError if they cannot be read."""
+def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFiles:
+    """The files of `config` as they are now. FarmError if they cannot be read. `if_lost` may give a lost farm.key."""
     folder = config.path.absolute().parent / MODULES
     try:
-        keys = {FARM_KEY: config.key_file.read_text()}
+        key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else config.key_file.read_text()
+        keys = {FARM_KEY: key}
         for name in KEYS[1:]:
             with suppress(FileNotFoundError):
                 keys[name] = config.path.with_name(name).read_text()
@@ -113,8 +114,8 @@ def finish(
     if newest is None or archive.is_installed(newest.revision):
         return False
     here = None
-    with suppress(FarmError):  # Files that do not parse count as an edit, too.
-        here = read(farmfile.load(farm_toml))
+    with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
+        here = read(farmfile.load(farm_toml), archive.used())
     kept = farm_toml.with_name(EDITED)
     if is_edited := (own or here not in [one.revision.files for one in archive.all()]) and farm_toml.exists():
         with writing(kept, "See `df`"):

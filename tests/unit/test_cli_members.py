@@ -315,6 +315,10 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: p
     with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
         members.rekey(Session.from_environment())
 
+    mute.configuration.side_effect = Refused("node3", "it says why itself", "Mend that")
+    with pytest.raises(Refused, match="it says why itself"):
+        members.rekey(Session.from_environment())
+
 
 @pytest.mark.parametrize(
     ("vip", "router", "why"),

@@ -1007,3 +1007,13 @@ def test_a_lost_key_file_is_named(cluster: Cluster) -> None:
     config.key_file.unlink()
     with pytest.raises(FarmError, match=r"farm\.key: it cannot be read: .* Copy it from another server"):
         folder.read(config)
+
+
+def test_a_change_brings_a_lost_key_file_back_and_takes_its_loss_for_no_edit(cluster: Cluster) -> None:
+    config = cluster.keepers["node1"].here()[0]
+    config.path.write_text(f'{config.path.read_text()}state_dir = "state"\n')
+    folder.note_used(cluster.keepers["node1"].here()[0])
+    config.key_file.unlink()
+    _, later = asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    assert (later, config.key_file.read_text()) == ([], KEY)
+    assert "configuration.edited" not in dict(cluster.events)

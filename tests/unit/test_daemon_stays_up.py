@@ -345,3 +345,19 @@ def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeyp
     supervisor._go_back()
 
     going_back.assert_called_once()
+
+
+def test_a_lost_key_file_is_told_and_a_restart_restores_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    config = write_farm(tmp_path, interface="eth0")
+    key = farmfile.load(config).key_file
+    text = key.read_text()
+    with Namespace() as namespace, farmd_in(namespace, config) as client:
+        until("it serves", lambda: serves(client))
+        key.unlink()
+        assert run(["--socket", str(client.path), "status"]) == 0
+        assert f"{key} is missing" in capsys.readouterr().out
+        namespace.run(run, ["doctor", "--config", str(config)])
+        assert f"{key} does not exist" in capsys.readouterr().out
+    with Namespace() as namespace, farmd_in(namespace, config) as client:
+        until("it serves again", lambda: serves(client))
+        assert key.read_text() == text

@@ -158,6 +158,8 @@ def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_path: Pat
     config.key_file.write_text(replace(ring, keys={**ring.keys, 2: bytes(32)}).render())
     assert asyncio.run(check("/v1/reload")) == [403, 403, 200]
     assert asyncio.run(check("/v1/members/node2/ready")) == [200, 200, 200]
+    config.key_file.unlink()  # A change from another server brings it back.
+    assert asyncio.run(check("/v1/reload")) == [403, 403, 200]
 
 
 def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
