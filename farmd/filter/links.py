@@ -85,7 +85,7 @@ def attach(
             if _is_good(wanted, mode, unfit):
                 if not waits:
                     link.update(program)
-                reason = f"{_why(facts, wanted, mode, unfit)}; it stayed attached while farmd restarted"
+                reason = f"{_why(facts, wanted, mode, unfit)}; it was attached already"
                 return Attachment(facts.name, facts.ifindex, mode, reason, True)
             link.detach()
             changed = f"; was {mode} before"

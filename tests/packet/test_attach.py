@@ -84,7 +84,7 @@ def test_native_where_the_driver_can(rig: Rig) -> None:
         assert rig.run(xdp_presence, facts.ifindex).native
         made.close()
         made = rig.run(Filter.attach, replace(settings, interfaces=("native0",)), KEY, [facts])
-        assert made.attachments[0].reason == "the driver supports it; it stayed attached while farmd restarted"
+        assert made.attachments[0].reason == "the driver supports it; it was attached already"
         made.close()
 
 
@@ -130,7 +130,7 @@ def test_a_restart_keeps_everything(fresh: Rig) -> None:
 
     (one,) = again.attachments
     assert (one.reattached, again.fresh_maps) == (True, False)
-    assert one.reason.endswith("virtual MAC would be lost; it stayed attached while farmd restarted")
+    assert one.reason.endswith("virtual MAC would be lost; it was attached already")
     assert fresh.control.read(1) == planes
     assert fresh.control.lease_left_ns() > 0
     assert again.counters() == counters
@@ -254,7 +254,7 @@ def test_another_mode_by_order(fresh: Rig) -> None:
     made.close()
 
     made = fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE))
-    assert made.attachments[0].reason == "farm.toml says so; it stayed attached while farmd restarted"
+    assert made.attachments[0].reason == "farm.toml says so; it was attached already"
     made.close()
 
 
