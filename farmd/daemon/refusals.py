@@ -11,9 +11,19 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.engineconfig import has_third_vote
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import ClusterConfig, FarmConfig, Member, Profile
+from farmd.daemon.hindered import hindrance_of
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, NodeId
+from farmd.model.rules import Group
 from farmd.model.view import View, weights_table
 from farmd.revisions.changelock import has_majority
+
+_UNHINDER = {
+    Hindrance.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",
+    Hindrance.NOT_WELL: "The group's module is not well on {}: first mend what `farmctl status` shows there",
+    Hindrance.UNATTENDED: "farmd does not run on {}: first run `systemctl start farmd` there",
+    Hindrance.RECOVERING: "The service has just come back on {}: wait until `farmctl status` shows a share there",
+}
 
 
 def refuse_dark_groups(
@@ -41,7 +51,7 @@ def refuse_dark_groups(
             raise Refused(
                 action,
                 f"no other node would serve group {group.name}, so its clients would get no answer",
-                _step(config, group.name) + force,
+                _step(config, report, group, target) + force,
             )
 
 
@@ -94,7 +104,7 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
             raise Refused(
                 f"leave of {me.name}",
                 f"no other node would serve group {group.name}, so its clients would get no answer",
-                _step(config, group.name) + ", or use --force",
+                _step(config, report, group, me.id) + ", or use --force",
             )
 
 
@@ -181,10 +191,16 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
         raise Refused("this change", cause, step)
 
 
-def _step(config: FarmConfig, group: str) -> str:
-    if any(module.name == group and module.pair is not None for module in config.modules):
-        return f"Its other node must be able to take it over: see `farmctl module show {group}` there"
-    return "First start another node, or give one clients again with `farmctl ready NODE`"
+def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId) -> str:
+    """What lets another node than `target` serve `group`."""
+    if any(module.name == group.name and module.pair is not None for module in config.modules):
+        return f"Its other node must be able to take it over: see `farmctl module show {group.name}` there"
+    view, hindered = report.view, dict[Hindrance, list[str]]()
+    for node in () if group.name in config.single else config.nodes:  # A standby is always hindered.
+        if view is not None and node.id in view.members - {target} and view.weights[group.index][node.id]:
+            hindered.setdefault(hindrance_of(report, node.id, group.index), []).append(node.name)
+    steps = [step.format(listed(hindered[why])) for why, step in _UNHINDER.items() if why in hindered]
+    return ". ".join(steps) or "First start another node, or give one clients again with `farmctl ready NODE`"
 
 
 def _refuse_minority(config: ClusterConfig, report: EngineReport) -> None:

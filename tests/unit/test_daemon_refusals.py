@@ -12,6 +12,7 @@ from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import Member, Profile
 from farmd.daemon.refusals import refuse_dark_drain, refuse_dark_leave, refuse_dark_weights
+from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -117,3 +118,21 @@ def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> 
     with pytest.raises(Refused, match="no other node would serve group default"):
         refuse_dark_drain(FARM, last, FARM.members[2], ())
     refuse_dark_drain(FARM, seen(away), FARM.members[2], ())
+
+
+@pytest.mark.parametrize(
+    ("why", "step"),
+    [
+        (Hindrance.NO_LISTENER, "Nothing listens on a port of that group on node2 and node3: first start the service"),
+        (Hindrance.NOT_WELL, "The group's module is not well on node2 and node3"),
+        (Hindrance.UNATTENDED, "farmd does not run on node2 and node3"),
+        (Hindrance.RECOVERING, "The service has just come back on node2 and node3"),
+    ],
+)
+def test_a_refusal_names_what_hinders_the_other_nodes(why: Hindrance, step: str) -> None:
+    report = farms.report(replace(farms.view(), hindered=(frozenset({TWO, THREE}), frozenset())))
+    peers = tuple(peer if peer.id == ONE else replace(peer, hindered=(why,)) for peer in report.peers)
+    with pytest.raises(Refused, match=step):
+        refuse_dark_drain(FARM, replace(report, peers=peers), FARM.me, ())
+    with pytest.raises(Refused, match=step):
+        refuse_dark_leave(FARM, replace(report, peers=peers))
