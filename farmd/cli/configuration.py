@@ -184,11 +184,18 @@ def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
         # Do not repeat an order that removes a server or changes keys. A person may run the command again.
         if wanted.keys() & {"remove", "keys"}:
             raise
-    if wanted.get("confirm_s"):  # If farmd took the first order, it would refuse a second until that is confirmed.
-        answer = client.compare_configuration(farm_toml=wanted["farm_toml"])
-        if not answer.data["difference"]:
-            return replace(answer, data=answer.data | {"text": f"revision {answer.data['revision']} has these files"})
-    return client.change_configuration(**wanted)
+    # If farmd took the first order, it would refuse a second until that is confirmed.
+    answer = client.compare_configuration(farm_toml=wanted["farm_toml"]) if wanted.get("confirm_s") else None
+    if answer is None or answer.data["difference"]:
+        answer = client.change_configuration(**wanted)
+    made = answer.data["revision"]
+    if answer.data["difference"] or wanted.get("confirm"):
+        return answer
+    changes = ""
+    with suppress(FarmError):  # Probably the first order made that revision, and the lost answer had its warnings.
+        changes = client.revision(made).data.get("with_warnings", "")
+    text = f"revision {made} has these files{'; it made the changes above' if changes else ''}"
+    return replace(answer, data=answer.data | {"text": text, "difference": changes})
 
 
 def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:

@@ -180,10 +180,15 @@ class ConfigurationApi(Part):
         known = await asyncio.to_thread(self._keeper.archive.all)
         one = await asyncio.to_thread(self._keeper.archive.find, request.path_params["number"])
         before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
+        changes = told = difference(before, one.files)
+        if changes and one.rank == known[-1].revision.rank:  # For an `apply` that has lost its answer.
+            with suppress(FarmError):  # The files before it may no longer be valid.
+                told = await asyncio.to_thread(self._changes, before, one.files)
         return {
             "revision": await asyncio.to_thread(self._keeper.archive.summary, one),
             "farm_toml": one.files.farm_toml,
-            "difference": difference(before, one.files),
+            "difference": changes,
+            "with_warnings": told,
         }
 
     async def _change(self, request: Request) -> Mapping[str, Any]:

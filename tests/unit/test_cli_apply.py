@@ -13,6 +13,8 @@ from farmd.cli.main import run
 from farmd.cli.output import envelope
 from farmd.client import Client
 
+CHANGES = "+ port = 81\n\nNobody will serve this any more"
+
 
 @pytest.mark.parametrize("is_made", [False, True], ids=["before the change", "after the change"])
 @pytest.mark.parametrize("confirm_s", [0, 60])
@@ -23,7 +25,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
 
     def exchange(_: Client, method: str, target: str, *_rest: object) -> tuple[int, bytes]:
         nonlocal number, orders
-        data: dict[str, Any] = {"revision": number, "difference": "" if number == 5 else "+ port = 81", "text": "-"}
+        data: dict[str, Any] = {"revision": number, "difference": "" if number == 5 else CHANGES, "text": "-"}
         kind = "Change"
         if (method, target) == ("POST", "/v1/configuration"):
             assert not (confirm_s and number == 5), "farmd refuses that until the change is confirmed"
@@ -33,6 +35,8 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
                 raise OSError("the answer is no HTTP, or incomplete")
         elif target == "/v1/configuration":
             kind, data = "Configuration", {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True}
+        elif target == "/v1/configuration/revisions/5":
+            kind, data = "Revision", {"difference": "+ port = 81", "with_warnings": CHANGES}
         elif target == "/v1/status":
             kind, data = "FarmStatus", {}
         return 200, json.dumps(envelope(kind, data)).encode()
@@ -41,4 +45,5 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
     assert run(["--socket", str(tmp_path / "api.sock"), "apply", "--confirm", str(confirm_s)]) == 0
     said = capsys.readouterr()
     assert (number, "no HTTP" in said.err) == (5, False)
+    assert said.err.count(CHANGES) == 1
     assert ("unless you run `farmctl confirm`" in said.out) == bool(confirm_s)

@@ -1017,3 +1017,13 @@ def test_a_change_brings_a_lost_key_file_back_and_takes_its_loss_for_no_edit(clu
     _, later = asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
     assert (later, config.key_file.read_text()) == ([], KEY)
     assert "configuration.edited" not in dict(cluster.events)
+
+
+def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Cluster) -> None:
+    files = cluster.files("node0")
+    for port in (80, 81):
+        text = f"{files.farm_toml}[[rule]]\nport = {port}\n"
+        text += 'name = "web"\nvip = "192.0.2.100"\nprotocol = "tcp"\n'
+        made, _ = asyncio.run(cluster.change("node0", replace(files, farm_toml=text), "ops", "a test"))
+    said = asyncio.run(api_of(cluster.keepers["node0"])._one(Mock(path_params={"number": made.number})))
+    assert "Nobody will serve this any more" in said["with_warnings"].removeprefix(said["difference"])
