@@ -12,11 +12,12 @@ import typer
 from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
 from farmd.cli.elsewhere import primary_of
 from farmd.cli.modulefiles import PROMOTION_S, add, check, remove
+from farmd.cli.moduleshow import condition, modules_table, require_started, start_failure
 from farmd.cli.modulewriting import convert, edit, new, package, undo
 from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
-from farmd.cli.status import condition, list_modules, modules_table, require_started, start_failure
+from farmd.cli.status import list_modules
 from farmd.config.module import BootPolicy
 
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change
+from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
-from farmd.cli.status import condition, require_started
 from farmd.model import forecast
 from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes

@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,6 +14,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.phrases import counted
 from farmd.cli.elsewhere import ask_pairs, modules_of, with_their_problems
 from farmd.cli.errors import Unhealthy
+from farmd.cli.moduleshow import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, duration, note, say, table
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import MemberState, Role
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
     from farmd.cli.elsewhere import Said
     from farmd.client import Answer
-    from farmd.model.answers import FarmStatus, GroupShare, MemberData, ModuleData
+    from farmd.model.answers import FarmStatus, GroupShare, MemberData, MirrorData
 
 _DEFAULT_WATCH_S = 2.0
 _POLL_S = 0.25
@@ -39,10 +41,8 @@ STATE_COLOURS = {
     "FAILED": "red",
     "UNSEEN": "red",
 }
-READINESS_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red"}
 _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 _SHARE_HEADS = ("WEIGHT", "SHARE")
-_MODULE_HEADS = ("MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
 
@@ -87,7 +87,11 @@ def status(
     """
     if watch is not None:
         _watch(session, watch)
-    answer, said = _wait_until_healthy(session, wait_duration) if wait else _look(session)
+    try:
+        answer, said = _wait_until_healthy(session, wait_duration) if wait else _look(session)
+    except DaemonUnreachable:
+        _print_what_runs(session)
+        raise
     _print(session, answer, said)
     reasons = unhealthy(answer.data)
     if reasons and (wait or check):
@@ -164,59 +168,14 @@ def _hindered(member: MemberData) -> Iterator[str]:
             yield f"no server can serve all of group {share['group']} ({why})"
 
 
-def modules_table(modules: list[ModuleData], now: str, style: Style, *, with_steps: bool = True) -> str:
-    """One line a module: what it does here, since when, and its trouble."""
-    rows = [(one["name"], *_cells(one, now, with_step=with_steps)) for one in modules]
-    return table(("MODULE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
-
-
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
     """The modules on this node, and mirror modules on the other nodes. Their problems have the next steps."""
     modules, now = answer.data.get("modules", []), answer.generated_at
     if not said:
         return modules_table(modules, now, style, with_steps=False) if modules else ""
     found = [*((one["name"], answer.node, one) for one in modules), *modules_of(answer.data, said)]
-    rows = sorted((name, node, *_cells(one, now, with_step=False)) for name, node, one in found)
-    return table(("MODULE", "NODE", *_MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
-
-
-def _cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[str, ...]:
-    if isinstance(one, str):
-        return "mirror", "unknown", "", "", "", one
-    clients = "yes" if one["serving"] else "no"
-    trouble = _trouble_of(one if with_step else one | {"way_out": ""})
-    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, trouble
-
-
-def _trouble_of(module: ModuleData) -> str:
-    """What is wrong with a module, or nothing."""
-    bad = next((check["text"] for check in module["checks"] if check["state"] == "down"), "")
-    waits_for = ". ".join(filter(None, (module["waits_for"], module.get("way_out", ""))))
-    return module["trouble"] or waits_for or bad
-
-
-def condition(module: ModuleData) -> str:
-    """`web is UP (Ready)`, and what is wrong; or `web stopped for good`, with the cause, also while it still ends."""
-    if module["trouble"]:
-        return f"{module['name']} {module['trouble']}"
-    more = _trouble_of(module)
-    if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
-        more = "it runs on this server"
-        more += ", and its other server has no current copy yet" if module["mode"] == "mirror" else " only"
-    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
-
-
-def start_failure(module: ModuleData) -> str:
-    """Why the module's application does not start; "" if it has not failed."""
-    return module["trouble"] or (module["waits_for"] if module.get("fails") else "")
-
-
-def require_started(module: ModuleData) -> None:
-    """Raises FarmError if the module's application does not start."""
-    if trouble := start_failure(module):
-        name = module["name"]
-        step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
-        raise FarmError(f"module {name}", trouble, step)
+    rows = sorted((name, node, *module_cells(one, now, with_step=False)) for name, node, one in found)
+    return table(("MODULE", "NODE", *MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
 
 
 def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -> str:
@@ -232,13 +191,16 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
             for rule in status["rules"]
         ]
         blocks.append(table(head, rows))
-    if mirrors := status.get("mirrors"):
-        lines = [(each["name"], each["role"].upper(), each["directory"], each["why"]) for each in mirrors]
-        blocks.append(table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines))
+    blocks.append(_mirrors(status.get("mirrors", ())))
     here = {one["name"] for one in status.get("modules", [])} | status.get("pairs", {}).keys()
     drills = [one for one in status.get("drills", []) if one["module"] in here]
     blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in drills]
     return "\n\n".join(block for block in blocks if block)
+
+
+def _mirrors(mirrors: Sequence[MirrorData]) -> str:
+    lines = [(each["name"], each["role"].upper(), each["directory"], each["why"]) for each in mirrors]
+    return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines) if lines else ""
 
 
 def _headline(answer: Answer[FarmStatus], style: Style) -> str:
@@ -375,12 +337,26 @@ def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: 
     session.show(answer, render(answer, session.style, said), stream=stream)
 
 
+def _print_what_runs(session: Session) -> None:
+    """Without an engine farmd knows nothing of the farm, and has no lease. But modules and mirrors may run on."""
+    if session.json:
+        return
+    with suppress(FarmError):  # farmd itself does not answer.
+        answer, mirrors = session.client().modules(), session.client().mirrors().data["mirrors"]
+        if modules := [one | {"serving": False} for one in answer.data["modules"]]:
+            say(modules_table(modules, answer.generated_at, session.style) + "\n")
+        if mirrors:
+            say(_mirrors(mirrors) + "\n")
+
+
 def _watch(session: Session, every_s: float) -> None:
     while True:
         try:
             answer, said = _look(session)
         except (DaemonUnreachable, TimedOut) as error:
             # A daemon that restarts is a thing to watch, not a reason to stop watching.
+            if isinstance(error, DaemonUnreachable):
+                _print_what_runs(session)
             note(f"farmctl: {error}")
         else:
             if not session.json:

@@ -12,12 +12,13 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.base.errors import DaemonUnreachable, KernelError
 from farmd.cli.main import run
 from farmd.cli.module import why
+from farmd.cli.moduleshow import condition
 from farmd.cli.output import Style, age, duration, table
-from farmd.cli.status import STATE_COLOURS, condition, render, spell_out_watch, unhealthy
-from farmd.client import Answer
+from farmd.cli.status import STATE_COLOURS, render, spell_out_watch, unhealthy
+from farmd.client import Answer, Client
 from farmd.model.answers import FarmStatus, GroupShare, ModuleData
 from farmd.model.nodes import MemberState
 from tests.unit.fakefarmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
@@ -343,3 +344,21 @@ def test_a_decision_is_shown_with_its_rule_and_the_values_that_there_are(values:
     session.client().module().data = {"decisions": [one], "trouble": "", "waits_for": ""}
     why(session, "web")
     assert session.show.call_args[0][1].endswith(f" {said}")
+
+
+def test_without_an_engine_the_modules_and_mirrors_are_shown(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    module = {"name": "shop", "mode": "farm", "state": "UP", "readiness": "Ready", "since": NOW, "serving": True}
+    module |= {"checks": [], "waits_for": "", "trouble": ""}
+    mirror = {"name": "data", "role": "primary", "directory": "/srv", "why": "in sync"}
+    gone = DaemonUnreachable("the membership engine", "it does not run on this server", "Try again")
+    monkeypatch.setattr(Client, "status", MagicMock(side_effect=gone))
+    monkeypatch.setattr(Client, "modules", lambda _: Answer({"modules": [module]}, "node1", NOW, (), {}))
+    monkeypatch.setattr(Client, "mirrors", lambda _: Answer({"mirrors": [mirror]}, "node1", NOW, (), {}))
+    assert run(["status"]) != 0
+    said = capsys.readouterr()
+    rows = [line.split() for line in said.out.splitlines()]
+    assert [(*row[:3], row[-2]) for row in rows if "shop" in row] == [("shop", "farm", "UP", "no")]
+    assert ["data", "PRIMARY", "/srv", "in", "sync"] in rows
+    assert "the membership engine: it does not run" in said.err

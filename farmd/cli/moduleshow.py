@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How farmctl says what a module does: as a line of a table, as a sentence, or as an error."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError
+from farmd.cli.output import Style, age, table
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ModuleData
+
+READINESS_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red"}
+MODULE_HEADS = ("MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
+
+
+def modules_table(modules: list[ModuleData], now: str, style: Style, *, with_steps: bool = True) -> str:
+    """One line a module: what it does here, since when, and its trouble."""
+    rows = [(one["name"], *module_cells(one, now, with_step=with_steps)) for one in modules]
+    return table(("MODULE", *MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
+
+
+def module_cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[str, ...]:
+    """The cells below `MODULE_HEADS`. A text for `one` says why the module's state is not known."""
+    if isinstance(one, str):
+        return "mirror", "unknown", "", "", "", one
+    clients = "yes" if one["serving"] else "no"
+    trouble = _trouble_of(one if with_step else one | {"way_out": ""})
+    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, trouble
+
+
+def _trouble_of(module: ModuleData) -> str:
+    """What is wrong with a module, or nothing."""
+    bad = next((check["text"] for check in module["checks"] if check["state"] == "down"), "")
+    waits_for = ". ".join(filter(None, (module["waits_for"], module.get("way_out", ""))))
+    return module["trouble"] or waits_for or bad
+
+
+def condition(module: ModuleData) -> str:
+    """`web is UP (Ready)`, and what is wrong; or `web stopped for good`, with the cause, also while it still ends."""
+    if module["trouble"]:
+        return f"{module['name']} {module['trouble']}"
+    more = _trouble_of(module)
+    if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
+        more = "it runs on this server"
+        more += ", and its other server has no current copy yet" if module["mode"] == "mirror" else " only"
+    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
+
+
+def start_failure(module: ModuleData) -> str:
+    """Why the module's application does not start; "" if it has not failed."""
+    return module["trouble"] or (module["waits_for"] if module.get("fails") else "")
+
+
+def require_started(module: ModuleData) -> None:
+    """Raises FarmError if the module's application does not start."""
+    if trouble := start_failure(module):
+        name = module["name"]
+        step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
+        raise FarmError(f"module {name}", trouble, step)
