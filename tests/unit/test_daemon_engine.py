@@ -13,12 +13,14 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.clock import boot_ns
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine.configstore import EngineStart
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.engine.filtercontrols import FilterControls
 from farmd.cluster.engine.process import Engine
 from farmd.cluster.engine.transport import Transport
+from farmd.cluster.protocol.commands import Event
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
 from farmd.filter.planes import KernelPlanes
@@ -130,3 +132,35 @@ def test_an_engine_can_name_a_member_that_came_after_its_start(tmp_path: Path, m
 
     asyncio.run(scene())
     transport.close()
+
+
+def test_a_slow_start_is_no_stall_but_a_pause_after_it_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    late_ns = 0
+    stalls_ms: list[int] = []
+
+    def pause(seconds: int = 1000) -> tuple[str, ...]:
+        nonlocal late_ns
+        late_ns += seconds * 10**9
+        return ()
+
+    def tell(_: Engine, event: Event) -> None:
+        if event.type == "engine.stalled" and (milliseconds := int(str(event.data["milliseconds"]))) >= 100_000:
+            stalls_ms.append(milliseconds)  # A busy machine makes shorter ones.
+
+    monkeypatch.setattr(engine_room, "go_realtime", pause)
+    monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
+    monkeypatch.setattr(engine_room, "boot_ns", lambda: boot_ns() + late_ns)
+    monkeypatch.setattr(Engine, "_tell", tell)
+
+    async def scene() -> None:
+        config = alone(tmp_path)
+        engine = engine_of(config, Filter(), Transport(config))
+        task = asyncio.create_task(engine.run())
+        assert await until(lambda: late_ns > 0)
+        pause(100)
+        engine._wake()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(scene())
+    assert [milliseconds // 100_000 for milliseconds in stalls_ms] == [1]

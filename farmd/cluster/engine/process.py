@@ -92,8 +92,7 @@ class Engine:
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
         self._filter, self._tables = FilterWriter(controls.planes), controls.tables
-        self._put_in_place = controls.put_in_place
-        self._transport = transport
+        self._put_in_place, self._transport = controls.put_in_place, transport
         self._boot, start = BootId(secrets.randbits(64)), start or EngineStart()
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
@@ -132,8 +131,7 @@ class Engine:
 
     def _update_peers(self) -> None:
         """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
-        now = self._endpoints()
-        self._transport.bind(now)
+        self._transport.bind(now := self._endpoints())
         earlier = tuple(config.endpoints for config in self._configs.values())
         self._transport.send_to(now, earlier, self._node.config_status.voters)
         self._channel.listen_to(self._transport.members)
@@ -159,6 +157,9 @@ class Engine:
         self._warnings = go_realtime()
         for warning in self._warnings:
             log(self._config.me.name, "engine.slow", warning)
+        if not self._is_heir:  # Its start is no stall: it had no lease to keep. But what has come meanwhile is old.
+            self._transport.drop_backlog()
+            self._alive_ns = boot_ns()
         self._wake()
         self._announcer.remind()
         if self._listeners is not None:
@@ -195,9 +196,8 @@ class Engine:
 
     def _notice_stall(self) -> int:
         """Rule 8: after a stall of our own, what waits in the sockets is old news. Returns the time now."""
-        now = boot_ns()
+        now, suspended = boot_ns(), suspended_ns()
         pause, self._alive_ns = now - self._alive_ns, now
-        suspended = suspended_ns()
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
         if slept > _SUSPEND_TOLERANCE_NS:
             self._filter.renew(0)  # The planes stay as the core knows them: the next renewal opens them again.
