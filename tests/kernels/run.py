@@ -26,16 +26,22 @@ from tests.kernels.image import archive, closure
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / ".build" / "kernels"
-MODULES = ("virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "sch_ingress", "cls_bpf")
+_NFTABLES = ("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_flow_offload", "nf_flow_table_inet")
+"""The first must be loaded before the others, which do not name it."""
+MODULES = (
+    "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "sch_ingress", "cls_bpf", *_NFTABLES, "nf_conntrack_netlink"
+)  # fmt: skip
 PACKAGE = "linux-image-amd64"
 WANTED = (
     "boot/vmlinuz-*",
     "lib/modules/*/modules.builtin",
-    *(f"lib/modules/*/kernel/{each}/*" for each in ("fs", "net", "drivers/virtio", "drivers/net")),
+    *(f"lib/modules/*/kernel/{each}/*" for each in ("crypto", "lib", "fs", "net", "drivers/virtio", "drivers/net")),
 )
 """What a guest needs of the package."""
 
+FLOWTABLE = "tests/kernels/flowtable.py"
 TESTS = (
+    FLOWTABLE,
     "tests/packet/test_lease.py::test_zero_and_the_past_close_at_once",
     "tests/packet/test_decision.py::test_the_bucket_is_the_oracles",
     "tests/packet/test_decision.py::test_nothing_for_a_vip_passes_when_the_lease_is_over",
@@ -48,8 +54,8 @@ TESTS = (
     "tests/packet/test_headers.py::TestFragments",
 )
 """What another kernel may see otherwise: all programs load, and call every helper that they know."""
-EVERYTHING = ("tests/packet", "tests/native/test_kernel.py", "--ignore=tests/packet/test_peers.py")
-"""That one tests a bench beside nftables, which the guest has no modules for."""
+EVERYTHING = ("tests/packet", "tests/native/test_kernel.py", FLOWTABLE, "--ignore=tests/packet/test_peers.py")
+"""That one tests a bench with rules of nftables that the guest has no modules for."""
 
 LIMIT_S, LIMIT_ALL_S = 1800.0, 6 * 3600.0
 """How long a guest may take. An emulated processor is some twenty times slower."""
@@ -85,7 +91,7 @@ def find_kernel(folder: Path = FOLDER) -> Kernel:
     if platform.machine() != "x86_64":
         raise CannotRunError("the other kernel is one for x86_64; run this on such a machine")
     unpacked = folder / "root"
-    if not list(unpacked.glob("boot/vmlinuz-*")):
+    if not all(any(unpacked.glob(pattern)) for pattern in WANTED):
         folder.mkdir(parents=True, exist_ok=True)
         for old in folder.glob("linux-image-*.deb"):
             old.unlink()
