@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from operator import and_
 
 from farmd.base.errors import FarmError
 from farmd.base.waiting import is_set_within, to_next
@@ -23,6 +24,8 @@ _EVERY_S = 5.0
 """Seconds between counts. For each, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
 _HOLDING_EVERY_S = 0.25
 """The same while buckets are held: a drain should end as soon as its last connection does."""
+_RECOUNTS = 2
+"""A bucket is given up only if so many further counts find it empty, too. One count may skip a living socket."""
 _SESSION_NS = 30_000_000_000
 """A UDP session that is silent for longer is over: QUIC's time-out is about this, and WireGuard's keep-alive 25 s."""
 
@@ -76,10 +79,12 @@ class SocketCensus(Part):
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
             await self._engine.ask("connections", established=census.established, held=census.held, ballot=ballot)
-        if any(census.forgettable):
-            # No SYN passes in a held bucket, so an empty one stays empty.
-            planes = [f"{plane:x}" for plane in census.forgettable]
-            await self._engine.ask("forget-held", planes=planes, ballot=ballot)
+        empty = census.forgettable
+        for _ in range(_RECOUNTS):
+            if any(empty):
+                empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
+        if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
+            await self._engine.ask("forget-held", planes=[f"{plane:x}" for plane in empty], ballot=ballot)
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
         is_fresh = any(plane.fresh for plane in report.planes)

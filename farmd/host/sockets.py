@@ -96,7 +96,8 @@ def connections(vips: Collection[Address]) -> list[Connection]:
     """Every TCP socket of this network namespace that has a peer and whose local address is one of `vips`.
 
     Half-open and TIME_WAIT sockets are in, listening ones are not. A dump is not a snapshot: a connection that opens or
-    closes meanwhile may or may not be in. Raises KernelError.
+    closes meanwhile may or may not be in. Rarely, one that stays open is skipped because another has closed.
+    Raises KernelError.
     """
     # A server that listens on [::] for both families has IPv4 connections on IPv6 sockets, as mapped addresses.
     wanted: dict[int, dict[bytes, Address]] = {
