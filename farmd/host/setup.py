@@ -185,16 +185,7 @@ class _Work:
 
 
 def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
-    wanted: list[tuple[str, int]] = []
-    if any(vip.version == 4 for vip in work.config.host_vips):
-        wanted += _quiet_settings([facts.name for facts in interfaces])
-        # The kernel takes the higher of `all` and the interface, so a strict `all` can be loosened for one interface.
-        everywhere = sysctl.read("ipv4/conf/all/rp_filter")
-        for facts in interfaces:
-            name = f"ipv4/conf/{facts.name}/rp_filter"
-            if max(everywhere or 0, sysctl.read(name) or 0) == _RP_STRICT:
-                wanted.append((name, _RP_LOOSE))
-    for name, least in wanted:
+    for name, least in _wanted_settings([facts.name for facts in interfaces], work.config.host_vips):
         found = sysctl.read(name)
         if found is not None and found < least:
             original = work.record.settings.get(name, (found, least))[0]
@@ -204,13 +195,22 @@ def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
             work.changes.append(f"{sysctl.spoken(name)} is {least}, was {found}")
 
 
-def _quiet_settings(interfaces: Sequence[str]) -> list[tuple[str, int]]:
-    return [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in _QUIET.items()]
+def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list[tuple[str, int]]:
+    """The kernel's settings that farmd needs, each with its least value."""
+    if not any(vip.version == 4 for vip in vips):
+        return []
+    wanted = [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in _QUIET.items()]
+    # The kernel takes the higher of `all` and the interface, so a strict `all` can be loosened for one interface.
+    everywhere = sysctl.read("ipv4/conf/all/rp_filter")
+    for name in (f"ipv4/conf/{interface}/rp_filter" for interface in interfaces):
+        if max(everywhere or 0, sysctl.read(name) or 0) == _RP_STRICT:
+            wanted.append((name, _RP_LOOSE))
+    return wanted
 
 
-def is_quiet(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
-    """Whether the settings of `apply` still keep the kernel from announcing its own MAC address for a VIP."""
-    wanted = _quiet_settings(interfaces) if any(vip.version == 4 for vip in vips) else []
+def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
+    """Whether the settings of `apply` still hold: the kernel announces no VIP, and `rp_filter` drops no client."""
+    wanted = _wanted_settings(interfaces, vips)
     return all((found := sysctl.read(name)) is None or found >= least for name, least in wanted)
 
 

@@ -18,7 +18,7 @@ from farmd.base.phrases import listed
 from farmd.host.addresses import places
 from farmd.host.dumps import REQUEST, attributes, dump
 from farmd.host.linkioctl import carrier_of, index_of, mac_of
-from farmd.host.setup import is_quiet
+from farmd.host.setup import has_settings
 from farmd.model.rules import Address
 
 _GROUPS = 0x1 | 0x10 | 0x100
@@ -40,8 +40,8 @@ class HostPicture:
     """VIPs that should be on this host and are not."""
     astray: frozenset[Address]
     """VIPs that an interface other than lo has."""
-    quiet: bool = True
-    """The kernel does not announce its own MAC address for a VIP. If it did, neighbours would send all clients here."""
+    has_settings: bool = True
+    """The kernel's settings are as farmd needs them. Else it may announce its own MAC for a VIP, or drop clients."""
     isolation: str = field(default="", compare=False)
     """Why other hosts cannot reach this server, as far as it can tell itself; empty if they can."""
     remedy: str = field(default="", compare=False)
@@ -80,7 +80,7 @@ def look(
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
     homes = {name for address in own for name in there.get(address, ())}  # A port has none of our addresses.
     ports = [(name, bridge) for name, index, _ in links if name not in homes and (bridge := _bridge_of(index))]
-    return HostPicture(links, missing, astray, is_quiet(interfaces, vips), isolation, remedy, tuple(ports))
+    return HostPicture(links, missing, astray, has_settings(interfaces, vips), isolation, remedy, tuple(ports))
 
 
 def _bridge_of(index: int) -> str:

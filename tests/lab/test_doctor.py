@@ -76,18 +76,6 @@ def deaf(lab: Lab, host: str) -> Iterator[None]:
         yield
 
 
-@contextmanager
-def setting(lab: Lab, host: str, name: str, value: str) -> Iterator[None]:
-    path = Path("/proc/sys/net", name)
-    namespace = lab.plan.host(host).namespace
-    before = netns.in_namespace(namespace, path.read_text)
-    netns.write_sysctls(namespace, {f"net/{name}": value})
-    try:
-        yield
-    finally:
-        netns.write_sysctls(namespace, {f"net/{name}": before})
-
-
 def test_a_good_node_has_nothing_to_mend(calm_farm: Farm) -> None:
     code, findings = doctor(calm_farm.lab, "node1")
 
@@ -115,14 +103,6 @@ def test_the_text_for_people_names_the_fix(calm_farm: Farm) -> None:
     assert "FAIL  virtual-mac" in done.stdout
     assert undo in done.stdout
     assert done.stderr.startswith("farmctl: node1: 1 check failed.")
-
-
-def test_a_strict_reverse_path_is_a_warning(calm_farm: Farm) -> None:
-    with setting(calm_farm.lab, "node2", "ipv4/conf/eth0/rp_filter", "1"):
-        code, findings = doctor(calm_farm.lab, "node2")
-
-    assert code == 0
-    assert findings["rp-filter"][0]["level"] == "warn"
 
 
 def test_a_virtual_mac_that_the_nic_does_not_take(calm_farm: Farm) -> None:
