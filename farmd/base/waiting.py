@@ -7,9 +7,14 @@ import asyncio
 import random
 import select
 import socket
+import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
+from typing import TypeVar
 
+_T = TypeVar("_T")
 _PHASE_S = random.random()
 """Nodes of one farm should not all wake in the same moment."""
 
@@ -29,6 +34,21 @@ def to_next(every_s: float, after_s: float = 0.0) -> float:
     wakes once for them. A wake costs more processor time than most of this work, because the caches are cold.
     """
     return after_s + every_s - (time.monotonic() + after_s + _PHASE_S) % every_s
+
+
+async def in_loose_thread(work: Callable[[], _T]) -> _T:
+    """As `asyncio.to_thread`, for work that may hang for ever: the process ends without waiting for it."""
+    result: Future[_T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(result)
 
 
 async def readable(news: socket.socket | select.epoll) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
@@ -18,6 +19,7 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused, TimedOut
+from farmd.base.patience import PatientWriter
 from farmd.base.phrases import listed
 from farmd.client import module_path
 from farmd.daemon.apirequest import Body
@@ -42,7 +44,7 @@ class DrillDesk(Part):
     def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
         """`file` outlives the events."""
         self.name = "drills"
-        self._file = file
+        self._file, self._disk = file, PatientWriter()
         self._last: dict[str, DrillData] = {}
         with suppress(OSError, ValueError):
             self._last = json.loads(file.read_text())
@@ -98,7 +100,7 @@ class DrillDesk(Part):
         self._tell(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
         with suppress(OSError):  # It was told all the same.
-            replace_file(self._file, json.dumps(self._last).encode())
+            self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
 
     async def _timed(self, node: str, path: str) -> TimedSwapData:
         """What the node saw that has handed over. A primary is ready a moment before it answers clients."""

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import replace_file
+from farmd.base.patience import PatientWriter
 from farmd.model.rules import Protocol, Rule
 
 
@@ -25,6 +26,7 @@ class ListenerMemory:
     def __init__(self, folder: Path, rules: Sequence[Rule], set_listened: Callable[[int, bool], None]) -> None:
         """Tells the filter what the file says, by `Generations.set_listened`."""
         self._path = folder / "listened.json"
+        self._disk = PatientWriter()
         self._rules = rules
         self._set_listened = set_listened
         self._known: set[str] = set()
@@ -58,7 +60,7 @@ class ListenerMemory:
                 self._set_listened(rule.index, True)
         self._known = known
         with suppress(OSError):  # The filter still knows; the file matters only after a reboot.
-            replace_file(self._path, json.dumps(sorted(known)).encode())
+            self._disk.do(lambda: replace_file(self._path, json.dumps(sorted(known)).encode()))
 
 
 def _name(rule: Rule) -> str:

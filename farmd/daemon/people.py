@@ -19,6 +19,7 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.durable import replace_file
 from farmd.base.errors import BadRequest, FarmError, NotPermitted, reason, writing
+from farmd.base.patience import PatientWriter
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.part import ApiPath, Part, TellEvent
@@ -53,7 +54,7 @@ class People(Part):
         self._guard = guard
         self._nodes = nodes
         self._tell = tell
-        self._tries = LoginTries()
+        self._tries, self._disk = LoginTries(), PatientWriter()
         self._one_at_a_time = asyncio.Lock()
         try:
             self._guard.accounts = accounts.parse(self._file.read_text())
@@ -160,5 +161,5 @@ class People(Part):
         if new == self._guard.accounts:
             return
         with writing(self._file, "Make room there"):
-            replace_file(self._file, accounts.render(new).encode())
+            self._disk.do(lambda: replace_file(self._file, accounts.render(new).encode()))
         self._guard.accounts = new

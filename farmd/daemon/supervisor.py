@@ -32,7 +32,7 @@ from farmd.daemon.keptprocess import KeptProcess
 from farmd.daemon.part import TellEvent
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import MAX_NODES, SILENT
+from farmd.model.nodes import ENGINE, MAX_NODES, SILENT
 from farmd.model.planes import CLOSED
 from farmd.model.view import NO_BALLOT, Roll, roll_of_one
 from farmd.registers.voterdisk import VoterDisk
@@ -40,7 +40,6 @@ from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 
 UNIT = "farm-engine.service"
-_ENGINE = "the membership engine"
 _RESTART_PAUSE_S = 1.0
 _REPLACE_TIMEOUT_S = 10.0
 _HEIR_S = 5.0
@@ -66,7 +65,7 @@ class EngineSupervisor:
         self._configs = configs
         self._config = config
         self._process = KeptProcess(
-            _ENGINE,
+            ENGINE,
             self._config.engine_socket,
             LastingProcess(UNIT, "farmd.cluster.engine.process", ("--config", str(self._config.path))),
             launcher,
@@ -153,7 +152,10 @@ class EngineSupervisor:
         async with self._disk:
             with suppress(FarmError):  # The engine is gone; the next one asks again.
                 while (text := (await self.ask("unwritten"))["roll"]) is not None:
-                    await self._write_roll(text)
+                    try:
+                        await self._write_roll(text)
+                    except (OSError, RuntimeError):  # Out of descriptors or threads.
+                        await asyncio.sleep(_RESTART_PAUSE_S)
 
     async def _write_roll(self, text: str) -> None:
         if self.before_roll is not None and not await self.before_roll(self._configs.store.roll(), text):
@@ -162,7 +164,7 @@ class EngineSupervisor:
         try:
             await asyncio.to_thread(self._configs.store.write_roll, text)
         except OSError as error:
-            if self._configs.store.roll() is not None:
+            if self._configs.store.has_roll:
                 cause = f"the new list of voters cannot be written, so this node keeps the old one: {reason(error)}"
                 self._tell("voters.not-kept", cause)
                 await asyncio.sleep(_RESTART_PAUSE_S)

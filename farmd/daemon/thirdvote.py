@@ -14,7 +14,7 @@ from typing import Self
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
-from farmd.base.waiting import is_set_within
+from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.cluster.protocol.thirdvote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
 from farmd.config.farmconfig import FarmConfig
@@ -113,9 +113,9 @@ class VoteKeeper(Part):
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
-        """Ask the store, one question at a time: a hanging file server blocks a thread, and farmd has few."""
+        """Ask the store, one question at a time: a hanging file server blocks each thread that asks it."""
         if self._asking is None or self._asking.done():
-            self._asking = asyncio.create_task(asyncio.to_thread(self._ask, store, command))
+            self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask(store, command)))
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
                 return self._asking.result()
             self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
@@ -149,7 +149,7 @@ async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) 
     credentials = parse_credentials(files.keys.get(CREDENTIALS, ""), Path(CREDENTIALS))
     store = open_store(after.third_vote, credentials)
     try:
-        await asyncio.wait_for(asyncio.to_thread(store.read, _register(after)), _ANSWER_S)
+        await asyncio.wait_for(in_loose_thread(lambda: store.read(_register(after))), _ANSWER_S)
     except (PeerError, TimeoutError) as error:
         cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
         step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"

@@ -10,6 +10,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, of_error, ok, warn
 from farmd.model.answers import MirrorData
+from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
 
 _WELL = ("up", "draining", "drained")
@@ -144,7 +145,7 @@ def peer(facts: PeerFacts) -> Finding:
 
 def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
     """farmd is needed here, and asking it ended with `error`. Before its first start that is no failure."""
-    if not isinstance(error, DaemonUnreachable):
+    if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
     if not has_run:
         return warn("farmd", "farmd has not been started here yet", "Run `systemctl start farmd`")

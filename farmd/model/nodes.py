@@ -14,6 +14,8 @@ BootId = NewType("BootId", int)
 
 MAX_NODES = 64
 MAX_WEIGHT = 255
+ENGINE = "the membership engine"
+"""The subject of errors about it."""
 LEAVE_WITHIN_S = 60
 """How long a node that leaves waits for its last connection, unless somebody says otherwise."""
 

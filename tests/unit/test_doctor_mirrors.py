@@ -8,10 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from farmd.base.errors import DaemonUnreachable
 from farmd.config.farmconfig import ServerConfig
 from farmd.config.mirrorfile import FILE, Directory, MirrorConfig, save
 from farmd.daemon.eventlog import EventLog
 from farmd.doctor import ask_farm, examine
+from farmd.doctor.farm import silent_daemon
+from farmd.model.nodes import ENGINE
 
 
 @pytest.mark.parametrize("is_module_wanted", [True, False])
@@ -63,3 +66,8 @@ def test_a_typo_in_the_file_of_a_running_mirror_is_a_warning(tmp_path: Path, mon
 
     _, found = examine.daemon_and_mirrors(server, is_in_farm=True)
     assert f"{found.level} {found.text}".startswith(f"warn mirror db would not start again: {file}:")
+
+
+def test_nobody_is_told_to_start_a_farmd_that_only_lacks_its_engine() -> None:
+    found = silent_daemon(DaemonUnreachable(ENGINE, "it does not run", "Look again in a few seconds"), has_run=True)
+    assert found.fix.startswith("Look again")

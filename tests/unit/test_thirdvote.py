@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import BadRequest, Refused
+from farmd.base.errors import BadRequest, PeerError, Refused
 from farmd.cluster.protocol.thirdvote import ReadVote, VoteRecord, WriteVote
 from farmd.config.keyring import KeyRing
 from farmd.daemon import thirdvote
@@ -76,6 +76,19 @@ def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeyp
             await running
 
     asyncio.run(asyncio.wait_for(story(), 30))
+
+
+def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else the reload that should replace the store froze both servers."""
+    store = HangingStore()
+    monkeypatch.setattr(thirdvote, "_ANSWER_S", 0.05)
+    keeper = VoteKeeper(config(tmp_path), CalmEngine(), Member(), lambda: False)  # type: ignore[arg-type]
+    before = set(threading.enumerate())
+    with pytest.raises(PeerError, match="no answer came"):
+        asyncio.run(keeper._answer(store, ReadVote()))  # type: ignore[arg-type]
+    assert [thread.daemon for thread in set(threading.enumerate()) - before] == [True]
+    keeper._marks = Marks("now", frozenset({"now"}))
+    store.back.set()
 
 
 class Cupboard:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import subprocess
 import sys
@@ -15,6 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -276,6 +278,33 @@ def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
     asyncio.run(keeper._keep_roll())
 
     assert asked == ["unwritten", "unwritten", "written", "unwritten"]
+    assert store.roll() == text
+
+
+@pytest.mark.parametrize("error", [OSError(errno.EMFILE, "Too many open files"), OSError(errno.EIO, "I/O error")])
+def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_old_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: OSError
+) -> None:
+    """An old roll that could not be read passed for none. The next engine began with it, and was a majority alone."""
+    monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
+    store, text = ConfigStore(tmp_path), roll_text(first_roll(ALL))
+    store.write_roll(roll_text(first_roll(frozenset({NodeId(1)}))))
+    configs: Any = SimpleNamespace(current=SimpleNamespace(config=farm(PAIR)), store=store)
+    keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, lambda *_: None, PlainProcesses())
+    asked: list[str] = []
+
+    async def ask(what: str, **_: object) -> dict[str, Any]:
+        asked.append(what)
+        if len(asked) == 3:
+            failing.undo()
+        return {"roll": None if "written" in asked else text}
+
+    monkeypatch.setattr(keeper, "ask", ask)
+    keeper.before_roll = AsyncMock(return_value=True)
+    with pytest.MonkeyPatch.context() as failing:
+        failing.setattr(Path, "read_text", Mock(side_effect=error))
+        failing.setattr(store, "write_roll", Mock(side_effect=error))
+        asyncio.run(keeper._keep_roll())
     assert store.roll() == text
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import os
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
+from farmd.base.lack import may_be_gone
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.engine.fingerprint import fingerprint
 from farmd.cluster.engine.keyfile import read_key_file
@@ -69,7 +71,8 @@ class ConfigStore:
 
     def put_in_force(self, config_id: ConfigId, newest: ConfigId) -> None:
         """Note that `config_id` is in force, and delete all but that and `newest`. Raises OSError."""
-        replace_file(self._folder / "in-force", f"{config_id:016x}".encode())
+        if config_id != self.in_force():  # Each new engine reports it, and the disk may hang.
+            replace_file(self._folder / "in-force", f"{config_id:016x}".encode())
         for path in self._folder.glob("*.*"):
             if path.stem not in (f"{config_id:016x}", f"{newest:016x}"):
                 path.unlink()
@@ -108,12 +111,20 @@ class ConfigStore:
         replace_file(self._orders, json.dumps(data).encode())
 
     def roll(self) -> str | None:
-        """The voters' roll on this disk, as `write_roll` got it; None on a node that was never in a farm."""
-        with suppress(OSError, ValueError):
+        """The voters' roll on this disk, as `write_roll` got it. None: there is none, or it is damaged or unreadable.
+
+        Raises OSError for a lack of descriptors or memory.
+        """
+        with may_be_gone(), suppress(ValueError):
             text = self._voters.read_text()
             read_roll(text)
             return text
         return None
+
+    @property
+    def has_roll(self) -> bool:
+        """There is a roll on this disk, even if it cannot be read now."""
+        return os.path.exists(self._voters)
 
     def write_roll(self, text: str) -> None:
         """Write the roll durably. Raises OSError."""

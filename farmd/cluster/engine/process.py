@@ -397,7 +397,7 @@ class Engine:
 
 def main() -> None:
     """Entry point of the engine process."""
-    parser = argparse.ArgumentParser(prog="farmd-engine", description="The membership engine; started by farmd.")
+    parser = argparse.ArgumentParser(prog="farm-engine", description="The membership engine; started by farmd.")
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument(OPTION, type=int, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
