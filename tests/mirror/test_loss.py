@@ -22,6 +22,7 @@ from tests.mirror.certificates import make_credentials
 from tests.mirror.pair import MIRROR, EngineError, EngineProcess, Pair, connected
 from tests.mirror.power import Disk
 from tests.mirror.trees import differences
+from tests.mirror.writing import until
 
 pytestmark = pytest.mark.root
 
@@ -82,6 +83,8 @@ def test_what_only_this_node_has_is_counted(pair: Pair) -> None:
         os.pwrite(file.fileno(), b"x", 200_000)
         os.pwrite(file.fileno(), b"x", 200_001)
 
+    # A write waits only for its coarse event. The log may take the fine event, which names the block, a moment later.
+    until("the block is counted", lambda: pair.primary.do("stats")["stats"]["dirty_bytes"] > 0)
     assert pair.primary.do("stats")["stats"]["dirty_bytes"] == 65536
 
 
