@@ -20,7 +20,7 @@ from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
-from tests.mirror.nodes import MirrorNode, TwoNodes, begin
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.power import VolatileDisk
 from tests.mirror.volatile import SICK
 
@@ -181,6 +181,26 @@ def test_a_primary_whose_file_system_became_read_only_hands_over() -> None:
             (one.wal / "new").mkdir()
         two.wait("primary", lambda status: status["role"] == "primary")
         (two.wal / "new").mkdir()
+
+
+def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
+    with TwoNodes("eb2", second="tmpfs") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        for node in nodes.nodes:
+            subprocess.run(["mount", "-o", "remount,ro", node.second], check=True)
+        one.wait("told of the peer", lambda status: "cannot take over" in status["trouble"], 20)
+        with pytest.raises(OSError, match="Read-only"):
+            (one.wal / "new").mkdir()
+        one.wait("staying", lambda status: "stays primary" in str(status["events"]), 10)
+        assert one.status()["role"] == "primary"
+
+        for node in nodes.nodes:
+            subprocess.run(["mount", "-o", "remount,rw", node.second], check=True)
+        (one.wal / "new").mkdir()
+        one.wait_in_sync()
+        one.ctl("swap")
+        equal(nodes, two)
 
 
 def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> None:

@@ -56,6 +56,7 @@ from farmd.mirror.protocol.events import (
     PeerLost,
     PeerSaid,
     PeerSlow,
+    PeerUnwritable,
     Recovered,
     RegisterRead,
     ResyncSent,
@@ -342,6 +343,17 @@ def test_a_primary_whose_claim_is_denied_tells_a_lost_register_from_a_takeover(e
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(Generation(epoch, epoch), TWO, 0))))
 
     assert said in str(commands)
+
+
+@pytest.mark.parametrize("fault", [DiskFailed("Read-only file system"), DiskHangs("it hangs", is_overdue=True)])
+def test_a_primary_hands_over_only_when_its_peer_can_write(fault: DiskFailed | DiskHangs) -> None:
+    node = _synced()
+    node.handle(0, PeerUnwritable(True))
+    assert StopServing not in _kinds(node.handle(0, fault))
+    assert (node.phase, node.record.consistent) == (MirrorPhase.PRIMARY, True)
+
+    node.handle(0, PeerUnwritable(False))
+    assert SendToPeer(1, Resigned(node.record.generation, True)) in node.handle(0, fault)
 
 
 def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync() -> None:

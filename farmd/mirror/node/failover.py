@@ -26,6 +26,7 @@ from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.disk import why_unwritable
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.arbiter import Register
+from farmd.mirror.protocol.events import PeerUnwritable
 from farmd.mirror.protocol.orders import Accept
 
 if TYPE_CHECKING:
@@ -114,6 +115,8 @@ class FailoverCheck:
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
+        if (is_unwritable := bool(message.get("is_unreachable"))) != bool(self._heard.get("is_unreachable")):
+            self._agent.post(PeerUnwritable(is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
         self._answered = max(self._answered, int(message.get("answers", 0)))
         if "asks" in message:

@@ -243,6 +243,8 @@ def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
     peer, config = f"node {agent.config.other}", agent.config
     if agent.core.phase is not MirrorPhase.PRIMARY:
         return "This node serves no more, and can follow a primary or be promoted when that disk answers"
+    if in_sync and agent.failover.is_peer_copy_unwritable:
+        return f"Mend this disk, or that of {peer}"
     if in_sync:
         limit_s, swap = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s, f"`farmctl mirror swap {config.name} --force`"
         return f"After {limit_s:g} s this node hands over to {peer} by itself. To do that now, run {swap} here"
@@ -266,6 +268,7 @@ def _peer(agent: Agent, *, connected: bool) -> dict[str, Any]:
         "full": hello.full if hello else None,
         "old_application": agent.old_application.might_run_there,
         "lacks_arbiter": bool(agent.failover.peer_fault),
+        "unwritable": agent.failover.is_peer_copy_unwritable,
     }
 
 

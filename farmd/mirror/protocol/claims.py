@@ -169,12 +169,12 @@ def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> 
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
-    """A primary's disk failed: hand over to a peer in sync. Without such a peer, go on serving.
+    """A primary's disk failed: hand over to a peer that is in sync and can write. Without one, go on serving.
 
-    `is_log`: the activity log cannot be written. Then a primary without a peer in sync steps down.
+    `is_log`: the activity log cannot be written. Then a primary without such a peer steps down.
     """
     text = f"the disk of this copy failed: {cause}"
-    if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED:
+    if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED and not state.is_peer_unwritable:
         state.set_gate(AckGate.CLOSED)
         state.out.append(StopServing(when_idle=False))
         # Tell the peer first: the record may be on the disk that failed.
@@ -185,7 +185,8 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     elif is_log:
         step_down(state, text)
     elif not state.disk_failed:
-        stays = f". This node stays primary: {state.peer_name} is not in sync" * (state.phase is MirrorPhase.PRIMARY)
+        unfit = "cannot write" if state.peer_sync is PeerSync.SYNCED else "is not in sync"
+        stays = f". This node stays primary: {state.peer_name} {unfit}" * (state.phase is MirrorPhase.PRIMARY)
         state.publish(MirrorEventType.DISK_FAILED, text + stays, cause=cause)
     # An order to resync from before the failure must not overwrite the peer's good copy.
     state.disk_failed, state.is_resync_forced = True, False

@@ -82,6 +82,7 @@ from farmd.mirror.protocol.events import (
     PeerLost,
     PeerSaid,
     PeerSlow,
+    PeerUnwritable,
     Recovered,
     RegisterRead,
     ResyncSent,
@@ -147,6 +148,8 @@ class MirrorCore:
                 state.publish(MirrorEventType.VERIFIED, _verdict(event), **counts)
             case PeerSlow():
                 state.publish(MirrorEventType.PEER_SLOW, event.cause)
+            case PeerUnwritable():
+                state.is_peer_unwritable = event.is_so
             case _:
                 self._on_news_of_copy(now_ns, event)
         return self._commands(now_ns)

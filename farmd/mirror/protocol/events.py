@@ -171,6 +171,13 @@ class PeerSlow:
     cause: str
 
 
+@dataclass(frozen=True, slots=True)
+class PeerUnwritable:
+    """The peer says that its file system takes no changes, or that it takes them again."""
+
+    is_so: bool
+
+
 Event = (
     Recovered
     | Ordered
@@ -193,4 +200,5 @@ Event = (
     | CopyTouched
     | CopyIsIntact
     | PeerSlow
+    | PeerUnwritable
 )

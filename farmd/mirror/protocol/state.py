@@ -161,6 +161,8 @@ class MirrorState:
     """A verify has found differences, and either copy may be the only good one. See `source.why_no_resync`."""
     disk_hangs: bool = False
     """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
+    is_peer_unwritable: bool = False
+    """The peer has last said that its file system takes no changes. Then a primary does not hand over by itself."""
     is_touched: bool = False
     """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
