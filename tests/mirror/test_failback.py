@@ -27,6 +27,7 @@ from tests.mirror.logpair import LogPair
 from tests.mirror.nodes import mutated
 from tests.mirror.operations import Actor, Planner, prepare
 from tests.mirror.pair import DEADLINE_S, MIRROR, connected
+from tests.mirror.writing import until
 
 pytestmark = pytest.mark.root
 
@@ -440,6 +441,19 @@ def test_a_primary_that_is_killed_while_paired(pair: LogPair, number: int) -> No
         pair.start()
         pair.fail_back()
     assert pair.differences() == []
+
+
+def test_a_limit_also_holds_for_a_few_changed_blocks() -> None:
+    with LogPair(rate_bytes_s=8 << 20) as pair:
+        (pair.mount / "table").write_bytes(bytes(8 << 20))
+        pair.fail_back()
+        pair.await_empty_log()
+        pair.part()
+        with (pair.mount / "table").open("r+b") as file:
+            file.write(os.urandom(8 << 20))
+        until("the log has it", lambda: pair.primary.do("stats")["stats"]["dirty_bytes"] == 8 << 20)
+        assert pair.fail_back()["seconds"] > 0.8
+        assert pair.differences() == []
 
 
 @pytest.mark.parametrize("who", ["primary", "target"])

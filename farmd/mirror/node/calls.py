@@ -208,7 +208,7 @@ class AgentCalls:
             raise BadRequest("rate_bytes_s", f"{rate_bytes_s!r} is no number of bytes", "Give 0 or more bytes a second")
         await self._agent.resync.limit(rate_bytes_s)
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
-        return {"text": f"a resync {limit} from now on"}
+        return {"text": f"from now on a resync from this node {limit}"}
 
     def _order(self, verb: str, body: dict[str, Any]) -> Order:
         match verb:

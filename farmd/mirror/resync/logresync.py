@@ -115,8 +115,13 @@ class LogResync:
         return self._keeper.everything
 
     def has_little(self) -> bool:
-        """See `ResyncProgress`."""
-        return self._work.empty and self._keeper.has_little(_FEW_EXTENTS, _FEW_BYTES // BLOCK_BYTES)
+        """See `ResyncProgress`. No limit holds in the last round, so with a limit less counts as little at first.
+
+        Later rounds only send what programs write meanwhile. To ask for less there could keep the resync from ending.
+        """
+        rate = 0 if self.result.rounds else self._rate_bytes_s()
+        few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES
+        return self._work.empty and self._keeper.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
 
     def was_quick(self) -> bool:
         """See `ResyncProgress`."""
