@@ -211,7 +211,8 @@ def _headline(answer: Answer[FarmStatus], style: Style) -> str:
         return f"{style(answer.node, 'bold')} has left the farm{f': {verdict}' if reasons else ''}"
     if not status["farm"]:
         step = "`farmctl init` makes it the first server of a cluster; `farmctl join` lets it into one"
-        return f"{style(answer.node, 'bold')}, in no farm: {verdict}\n   -> {step}"
+        hint = "" if status.get("mirrors") else f"\n   -> {step}"  # A mirror needs no farm.
+        return f"{style(answer.node, 'bold')}, in no farm: {verdict}{hint}"
     return f"farm {style(status['farm'], 'bold')} as {answer.node} sees it ({status['phase']}): {verdict}"
 
 

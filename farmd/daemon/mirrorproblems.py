@@ -56,4 +56,6 @@ def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"
         text = f"{name} is not in sync: {status['why']}"
+        if not status["serving"] and "promote" in status["why"].lower():
+            look = f"To promote a node, run `farmctl mirror promote {status['name']}` on it. {look}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")

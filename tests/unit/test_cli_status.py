@@ -138,6 +138,15 @@ def test_several_groups_get_a_table_of_their_own() -> None:
     ]
 
 
+def test_a_server_with_only_a_mirror_is_not_told_to_begin_a_cluster() -> None:
+    status = farm_status()
+    status["farm"] = ""
+    assert "farmctl init" in shown(status)
+
+    mirror = {"name": "m", "role": "waiting", "directory": "/srv", "why": "", "wanted": True, "serving": False}
+    assert "farmctl init" not in shown(cast(FarmStatus, {**status, "mirrors": [mirror]}))
+
+
 def test_a_removed_server_does_not_call_the_others_failed() -> None:
     status = farm_status()
     status["members"] = [member(1), member(2, "failed"), member(3, "failed")]

@@ -18,10 +18,19 @@ from farmd.config.farmconfig import Member, ServerConfig
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
 from farmd.daemon.mirrornames import ServerNames
+from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.daemon.mirrors import Mirrors
 from farmd.model.nodes import NodeId, Role
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
+
+
+def test_advice_to_promote_comes_with_its_command() -> None:
+    status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
+    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
+    assert "`farmctl mirror promote m`" in problem["next_step"]
+    (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this copy"})
+    assert "promote" not in problem["next_step"]
 
 
 def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
