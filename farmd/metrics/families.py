@@ -241,6 +241,7 @@ def _happened(counts: Mapping[str, int]) -> Iterator[tuple[str, Rows]]:
     yield "farm_leases_lost_total", [((), counts.get("lease.lost", 0))]
     yield "farm_engine_stalls_total", [((), counts.get("engine.stalled", 0))]
     yield "farm_mirror_stalls_total", [((), counts.get("mirror.peer-slow", 0))]
+    yield "farm_mirror_agents_lost_total", [((), counts.get("mirror.process.lost", 0))]
     yield "farm_engine_starts_total", [((), counts.get("engine.started", 0))]
     yield "farm_requests_total", [((outcome,), counts.get(f"request.{outcome}", 0)) for outcome in ("done", "expired")]
     reloads = [((outcome,), counts.get(f"config.{outcome}", 0)) for outcome in ("accepted", "rejected")]

@@ -307,3 +307,9 @@ def test_a_mirrors_slow_peer_is_counted() -> None:
     )
 
     assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_stalls_total") == 2
+
+
+def test_the_death_of_a_mirrors_agent_is_counted() -> None:
+    counted = Totals().fold([event(1, "mirror.process.lost"), event(2, "mirror.process.started")])
+
+    assert value(Snapshot(status(), counters(), counted, ()), "farm_mirror_agents_lost_total") == 1
