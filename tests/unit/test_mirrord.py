@@ -19,7 +19,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import MagicMock, patch
 
 import pytest
 
@@ -566,6 +566,19 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
     assert "key" not in told
     peer.trouble = "the peer closed the connection"
     assert asyncio.run(call_and_die()) == "the peer closed the connection"
+
+
+@pytest.mark.parametrize(("said", "is_connected"), [(b"", False), (b"GET /" * 9, False), (b"FARMMIR1" * 5, True)])
+def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> None:
+    peer = MirrorPeer(_config(), None, lambda _: None)
+    peer.control = MagicMock() if is_connected else None
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with socket.create_connection(server.getsockname()) as caller:
+            caller.sendall(said)
+        called = server.accept()[0]
+    called.setblocking(False)
+    asyncio.run(peer._greeted(called))
+    assert (peer.trouble, called.fileno()) == ("", -1)
 
 
 def test_a_peer_that_does_not_run_is_reported_in_words() -> None:

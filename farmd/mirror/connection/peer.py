@@ -201,11 +201,10 @@ class MirrorPeer:
 
     async def _greeted(self, sock: socket.socket) -> None:
         """Read a caller's greeting. Listen to a control connection; give any other to `on_socket`."""
-        caller = "a caller that is gone"
+        caller, data = "", b""
         try:
             caller = sock.getpeername()[0]
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            data = b""
             async with asyncio.timeout(GREETING_S):
                 while len(data) < _GREETING.size:
                     more = await asyncio.get_running_loop().sock_recv(sock, _GREETING.size - len(data))
@@ -224,8 +223,10 @@ class MirrorPeer:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
             why = "it was silent" if isinstance(error, TimeoutError) else str(error) and reason(error)
+            # Anybody can connect. Only an agent's call may explain why the peer is not connected.
+            explains = self.control is None and data.startswith(_MAGIC)
             # An error without a text means that the caller broke off. An earlier reason says more, so keep it.
-            if why or not self.trouble:
+            if explains and (why or not self.trouble):
                 self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"
             sock.close()
 
