@@ -6,12 +6,12 @@ from __future__ import annotations
 import itertools
 import shutil
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from farmd.config.mirrorfile import WANTED
 from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFIED
 from farmd.mirror.datapath.flagfile import FlagFile
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
@@ -50,16 +50,17 @@ def full(node: MirrorNode) -> Iterator[None]:
 
 
 def test_a_new_mirror_without_room_for_its_log_says_so_and_starts_when_there_is_room() -> None:
-    with TwoNodes("ffn", disks=DISKS, disk=WithFolderApart) as nodes, ThreadPoolExecutor() as pool:
+    with TwoNodes("ffn", disks=DISKS, disk=WithFolderApart) as nodes:
         two = nodes.two
         two.kill()
         for name in ("record", "journal"):
             (two.state / "m" / name).unlink(missing_ok=True)
         (ballast := two.state / "ballast").write_bytes(bytes(20 << 20))
-        starting = pool.submit(two.start)
-        two.wait("told", lambda status: "cannot be used: No space left on device" in status.get("trouble", ""))
+        two.supervised = True
+        (two.state / "m" / WANTED).touch()
+        two.wait("told", lambda status: "journal: it cannot be written: No space left on device" in status["why"])
         ballast.unlink()
-        starting.result()
+        two.wait("started", lambda status: status["role"] == "waiting")
         begin(nodes)
         assert not two.status()["trouble"]
 

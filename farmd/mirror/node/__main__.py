@@ -18,6 +18,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
+from farmd.mirror.datapath.covers import closed_after_failure
 from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.node import shutdown
 from farmd.mirror.node.addresses import AddressWatch
@@ -32,6 +33,8 @@ from farmd.mirror.protocol.orders import Stop
 async def _run(folder: Path) -> None:
     config = load(folder)
     agent = Agent(config, folder, AgentFiles(config, folder))
+    with closed_after_failure(folder):
+        agent.prepare()  # Before the socket opens: farmd shows the last words only of an agent that never answered.
     running = asyncio.create_task(agent.run())
     ended = asyncio.Event()
     running.add_done_callback(lambda _: ended.set())

@@ -27,7 +27,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, TimedOut, reason, reason_and_file
+from farmd.base.errors import FarmError, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
@@ -86,7 +86,7 @@ class Agent:
         """Tasks that are cancelled only when the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
         """Tasks that are cancelled when the peer is lost."""
-        self._halted = False
+        self._halted = self._is_log_usable = False
         self._mount_error: FarmError | None = None
         self.is_mounting = False
         """The core has made this node primary, and applications cannot use the directories yet."""
@@ -116,13 +116,17 @@ class Agent:
             core_settings(config), files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64)
         )
 
+    def prepare(self) -> None:
+        """Take the port, and open the activity log. Raises FarmError, OSError."""
+        self.peer.listen()
+        self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
+
     async def run(self) -> None:
-        """Run until an order stops the agent."""
+        """After `prepare`: run until an order stops the agent."""
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.follow(record.generation)
         self.snapshot.remove_leftovers()
         self._children.prepare()
-        self.peer.listen()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
         self._tasks.start(self._watch_directories())
@@ -188,7 +192,7 @@ class Agent:
         """Do what the core commands, or start a task that does it."""
         match command:
             case do.Recover():
-                self._tasks.start(self._recover())
+                await self._recover()
             case do.Persist():
                 self._persist(command)
             case do.ClaimRegister() | do.ReadRegister():
@@ -245,24 +249,11 @@ class Agent:
             self._post_disk_failed()
         if self.resync.last_verify.differences:
             self.post(on.CopiesDisputed(True))
-        self.post(on.Recovered(log_usable=await self._recover_log()))
+        self.post(on.Recovered(log_usable=self._is_log_usable and not self.journal.is_untrusted))
         if path := self.journal.bypassed:
             self.post(on.CopyTouched(path))
         if intact := self._event_if_unchanged():
             self.post(intact)
-
-    async def _recover_log(self) -> bool:
-        """`NodeJournal.recover`, again and again until the disk allows it. Meanwhile `status` names the cause."""
-        while True:
-            try:
-                is_usable = self.journal.recover(is_new=self.files.record.record is None)
-            except OSError as error:
-                cause = f"the activity log {self.journal.path}, a file of 32 MiB, cannot be used: {reason(error)}"
-                self.trouble = f"{cause}. Mend that: the mirror then starts by itself"
-                await asyncio.sleep(_RETRY_S)
-            else:
-                self.trouble = "" if self.trouble.startswith("the activity log") else self.trouble
-                return is_usable
 
     def _persist(self, command: do.Persist) -> None:
         self.files.record.write(command.record)

@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from farmd.base.durable import sync_folder
+from farmd.base.errors import writing
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.inodepaths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
@@ -71,7 +72,8 @@ class NodeJournal:
     def recover(self, *, is_new: bool) -> bool:
         """Return whether the journal names all differences. A new node (`is_new`) gets an empty one."""
         if is_new:
-            self.clear()
+            with writing(self.path, "Mend that: this file, the activity log, needs 32 MiB"):
+                self.clear()
             return True
         return self._bitmap() is not None
 
