@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from glob import glob
 from pathlib import Path
 
+from farmd.base import portholder
 from farmd.base.errors import ConfigError, FarmError, KernelError, reason
 from farmd.base.places import EVENTS_FILE
 from farmd.client import Client
@@ -20,7 +21,7 @@ from farmd.config.mirrorfile import FILE, load
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
-from farmd.host import claims, gateway, interfaces, linkstate, portholder
+from farmd.host import claims, gateway, interfaces, linkstate
 from farmd.host.addresses import places
 from farmd.model.answers import MirrorData
 from farmd.model.interfaces import InterfaceFacts

@@ -5,9 +5,12 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 import time
 from pathlib import Path
 
+from farmd.config.mirrorfile import WANTED, address, load
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
 
@@ -92,6 +95,23 @@ def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_pr
         file.write_text(text)
         two.wait_in_sync()
         equal(nodes, one)
+
+
+def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() -> None:
+    with TwoNodes("msp") as nodes:
+        two = nodes.two
+        begin(nodes)
+        two.kill()
+        take = f"import socket; s = socket.create_server({address(load(two.state / 'm').listen)}); print(); input()"
+        command = ["nsenter", f"--net=/run/netns/{two.netns}", sys.executable, "-uc", take]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as stranger:
+            assert stranger.stdout is not None
+            stranger.stdout.readline()
+            two.supervised = True
+            (two.state / "m" / WANTED).touch()
+            two.wait("naming it", lambda status: f"(pid {stranger.pid}) holds this TCP port" in status["why"], 20)
+            stranger.kill()
+        two.wait_in_sync()
 
 
 def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None:

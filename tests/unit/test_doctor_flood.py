@@ -12,6 +12,7 @@ import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
+from farmd.base import portholder
 from farmd.base.errors import KernelError
 from farmd.base.mounttable import MountTable
 from farmd.config.farmconfig import FarmConfig
@@ -19,7 +20,6 @@ from farmd.doctor import ask_farm, ask_host, flood
 from farmd.doctor.ask_host import bpffs_of
 from farmd.doctor.finding import Level
 from farmd.doctor.flood import FloodTally, FrameTarget, Hail
-from farmd.host import portholder
 from farmd.host.claims import read_claim
 from tests.unit import farms
 

@@ -581,6 +581,15 @@ def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> Non
     assert (peer.trouble, called.fileno()) == ("", -1)
 
 
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])
+def test_the_process_that_holds_the_port_is_named(host: str) -> None:
+    family = socket.AF_INET6 if host == "::" else socket.AF_INET
+    with socket.create_server((host, 0), family=family, dualstack_ipv6=host == "::") as taken:
+        peer = MirrorPeer(_config(listen=f"127.0.0.1:{taken.getsockname()[1]}"), None, lambda _: None)
+        with pytest.raises(Refused, match=rf"\(pid {os.getpid()}\) holds this TCP port"):
+            peer.listen()
+
+
 def test_a_peer_that_does_not_run_is_reported_in_words() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

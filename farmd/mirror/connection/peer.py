@@ -8,17 +8,21 @@ TLS 1.3 follows. All kinds but CONTROL need a token that the caller has sent ove
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 import ssl
 import struct
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
+from ipaddress import ip_address
 
+from farmd.base import portholder
 from farmd.base.accepting import Acceptor
-from farmd.base.errors import PeerError, reason
+from farmd.base.errors import PeerError, Refused, reason
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig, address
@@ -172,8 +176,18 @@ class MirrorPeer:
     # ---- connections from the peer ----
 
     def listen(self) -> None:
-        """Begin to accept connections. Raises OSError."""
-        self._listen_at(self.config.listen)
+        """Begin to accept connections. Raises Refused if another process holds the port, else OSError."""
+        try:
+            self._listen_at(self.config.listen)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            (host, port), holder = address(self.config.listen), None
+            with suppress(ValueError):  # The host may be a name.
+                holder = portholder.find(ip_address(host), port, "tcp")
+            who = f"{holder.command} (pid {holder.pid})" if holder else f"another process (see `ss -tanp src :{port}`)"
+            step = "End that process, or give the mirror another port"
+            raise Refused(self.config.listen, f"{who} holds this TCP port", step) from error
 
     def _listen_at(self, place: str) -> None:
         host, port = address(place)

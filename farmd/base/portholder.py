@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the process that has a UDP port of this network namespace open."""
+"""Finds the process that has a UDP or TCP port of this network namespace open."""
 
 from __future__ import annotations
 
 import os
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import IPv6Address
 from pathlib import Path
 
 from farmd.model.rules import Address
@@ -23,17 +25,20 @@ class Holder:
 
     @property
     def command(self) -> str:
-        """The program and its first two arguments, for messages."""
-        return " ".join((Path(self.words[0]).name, *self.words[1:3])) if self.words else "unknown"
+        """The program and its first two arguments, for messages. Any user chooses them, so they are made harmless."""
+        text = " ".join((Path(self.words[0]).name, *self.words[1:3])) if self.words else "unknown"
+        return "".join(each if each.isprintable() else "?" for each in text[:100])
 
 
-def find(address: Address, port: int) -> Holder | None:
+def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:
     """The process with `port` on `address` or on all addresses. None: there is none, or this process may not see it."""
-    table = _PROC / "thread-self" / "net" / ("udp" if address.version == 4 else "udp6")
-    try:
-        inodes = sockets(table.read_text().splitlines(), address, port)
-    except OSError:
-        return None
+    tables: dict[str, Address] = {f"{protocol}6": address}
+    if address.version == 4:  # An IPv6 socket can hold an IPv4 port, too.
+        tables = {protocol: address, f"{protocol}6": IPv6Address(f"::ffff:{address}")}
+    inodes: list[int] = []
+    for name, there in tables.items():
+        with suppress(OSError):
+            inodes += sockets((_PROC / "thread-self/net" / name).read_text().splitlines(), there, port)
     wanted = {f"socket:[{inode}]" for inode in inodes}
     for process in _PROC.iterdir():
         if process.name.isdigit() and wanted & set(_open_files(process)):
@@ -46,7 +51,7 @@ def find(address: Address, port: int) -> Holder | None:
 
 
 def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
-    """Inodes of the sockets in the lines of /proc/net/udp or udp6 that are bound there or to any address."""
+    """Inodes of the sockets in the lines of /proc/net/udp, tcp6 or the like that are bound there or to any address."""
     packed = address.packed
     words = struct.unpack(f">{len(packed) // 4}I", packed)
     # The kernel prints each 32-bit word of the address as a number of this machine.
@@ -57,7 +62,9 @@ def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
 
 
 def _open_files(process: Path) -> list[str]:
-    try:
-        return [os.readlink(file) for file in (process / "fd").iterdir()]
-    except OSError:  # the process has ended, or we may not look at it
-        return []
+    found = []
+    with suppress(OSError):  # the process has ended, or we may not look at it
+        for file in (process / "fd").iterdir():
+            with suppress(OSError):  # it was closed meanwhile
+                found.append(os.readlink(file))
+    return found
