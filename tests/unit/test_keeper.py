@@ -570,3 +570,9 @@ def test_starts_that_a_lack_prevents_do_not_count(
         await end(keeper)
 
     asyncio.run(story())
+
+
+def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
+    """The check would fail, and farmd would restart a healthy application while it ends."""
+    unit = Path(__file__).parents[2] / "packaging/debian/farmd.service"
+    assert "KillMode=mixed" in unit.read_text().splitlines()
