@@ -27,7 +27,7 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.standbytrial import FAILED, PASSED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
-from farmd.model.callers import AccessRole
+from farmd.model.callers import AccessRole, Caller
 
 _POLL_S = 0.1
 _TRIAL_POLL_S = 0.5
@@ -51,17 +51,17 @@ class DrillDesk(Part):
         self.endpoints = (ApiPath("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
         self._nodes = nodes
         self._tell = tell
-        self._asked: asyncio.Queue[tuple[str, str, str, bool]] = asyncio.Queue(1)
+        self._asked: asyncio.Queue[tuple[str, str, str, bool, Caller]] = asyncio.Queue(1)
         self._running = ""
 
     async def run(self) -> None:
         """Hand modules over and back as they are asked for."""
         while True:
             self._running = ""
-            module, first, second, only_standby = await self._asked.get()
+            module, first, second, only_standby, by = await self._asked.get()
             self._running = module
             try:
-                await (self._try(module, second) if only_standby else self._drill(module, first, second))
+                await (self._try(module, second, by) if only_standby else self._drill(module, first, second, by))
             except FarmError as error:
                 now = _said(await self._states(module))
                 self._end(module, [], f"{module} did not end its drill: {error.cause}. Now {now}")
@@ -73,15 +73,16 @@ class DrillDesk(Part):
             raise Refused(f"module {module}", f"a drill of {self._running or 'a module'} is under way", step)
         only_standby = (await Body.read(request, {"standby"})).value("standby", bool, default=False)
         first, second = await self._pair(module)
-        self._asked.put_nowait((module, first, second, only_standby))
+        by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
+        self._asked.put_nowait((module, first, second, only_standby, by))
         if only_standby:
             return Operation(accepted=True, text=f"{module} starts on a clone of the copy of {second}")
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
 
-    async def _drill(self, module: str, first: str, second: str) -> None:
+    async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
         path, ways = f"/v1/drills/{quote(module, safe='')}/swap", []
         for source, target in ((first, second), (second, first)):
-            await self._nodes.call(source, "POST", path, {}, within_s=_LONGEST_S)
+            await self._nodes.call(source, "POST", path, {}, within_s=_LONGEST_S, caller=by)
             await self._wait(module, {target: _SERVES, source: _FOLLOWS})
             ways.append(await self._timed(source, path))
         pauses_ms = [way["pause_ms"] for way in ways]
@@ -114,8 +115,8 @@ class DrillDesk(Part):
             raise FarmError("its new primary", cause, "See `farmctl status`")
         return way
 
-    async def _try(self, module: str, node: str) -> None:
-        await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {})
+    async def _try(self, module: str, node: str, by: Caller) -> None:
+        await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
         while True:
             await asyncio.sleep(_TRIAL_POLL_S)
             trial: TrialData = (await self._nodes.call(node, "GET", module_path(module))).data["trial"]

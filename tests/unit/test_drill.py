@@ -15,6 +15,7 @@ from farmd.base.errors import FarmError, NotFound
 from farmd.client import Answer
 from farmd.daemon import api
 from farmd.daemon.drill import DrillDesk
+from farmd.model.callers import STRANGER, Caller
 from tests.unit.fakefarmd import FakeFarmd
 from tests.unit.test_console import send
 
@@ -31,8 +32,9 @@ class ClusterOfThree:
         self.troubles = dict.fromkeys(self.states, "")
 
     async def call(
-        self, node: str, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = 5.0
+        self, node: str, method: str, path: str, *_: Mapping[str, Any], within_s: float = 5.0, caller: Caller = STRANGER
     ) -> Answer[Any]:
+        assert method == "GET" or caller.name.startswith("a drill by "), "stories name who gave the order"
         assert (path, self.states[node]) == ("/v1/drills/db/swap", "PRIM" if method == "POST" else "SECOND")
         if method == "POST" and not any(self.troubles.values()):
             self.swapped.append(node)
