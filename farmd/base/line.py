@@ -22,6 +22,7 @@ from inspect import isawaitable
 from pathlib import Path
 from typing import Any, Self
 
+from farmd.base.clock import utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, reason_and_file
 from farmd.base.lineformat import Message, answer_line, event_line, opened, request_line
 
@@ -203,10 +204,10 @@ class LineServer:
         return bool(self._callers)
 
     def publish(self, event: Message) -> None:
-        """Send an event to every caller; without any, keep it for the next one."""
+        """Send an event to every caller; without any, keep it for the next one, with its time in `at`."""
         line = event_line(event)
         if not self._callers:
-            self.missed.append(event)
+            self.missed.append({"at": utc_text(), **event})
         for caller in self._callers:
             if caller.transport.get_write_buffer_size() < _EVENT_BACKLOG:
                 caller.write(line)

@@ -24,6 +24,7 @@ from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
 from farmd.daemon.drill import DrillDesk
+from farmd.daemon.eventlog import dated
 from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.health import ModuleHere
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
@@ -323,6 +324,8 @@ class LocalFarm:
             self._census.lease_lost(int(event["data"]["epoch"]))
         elif event["type"] == EventType.LEASE_REGAINED:
             self._census.lease_regained(int(event["data"]["epoch"]))
+        if "at" in event:  # It happened while no farmd listened.
+            event = event | {"text": dated(event["text"], event["at"]), "data": event["data"] | {"at": event["at"]}}
         self._events.append(event["type"], event["text"], event["data"])
         if event["type"] == EventType.CONFIG_IN_FORCE:
             self._in_force(ConfigId(int(event["data"]["file"], 16)))

@@ -109,7 +109,8 @@ def test_what_happens_while_nobody_listens_is_told_to_the_next_caller(tmp_path: 
             link.close()
             await listener
         await server.close()
-        assert events == [{"number": number} for number in range(100, 300)], "the newest ones, once"
+        assert [one["number"] for one in events] == list(range(100, 300)), "the newest ones, once"
+        assert all("at" in one for one in events), "each with its own time"
 
     asyncio.run(scenario())
 
