@@ -37,13 +37,14 @@ def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
         data, kind = event["data"], event["type"]
         name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
         is_order = kind.startswith("module.") and kind.endswith("_requested")
+        said = f"{data.get('by', 'somebody')} ordered it" if is_order else event["text"]
         if name and (kind in (*TROUBLES, *MIRROR_ENDS) or is_order):
             found[name].append(
                 DecisionData(
                     at=event["at"],
                     rule=data.get("failover_rule", ""),
                     action=re.sub("[._-]", " ", kind.removeprefix("module.").removesuffix("_requested")),
-                    cause=f"{data.get('by', 'somebody')} ordered it" if is_order else data.get("cause", event["text"]),
+                    cause=data.get("cause", said),
                     resources=data.get("resources", {}),
                 )
             )

@@ -18,10 +18,11 @@ from farmd.base.lineformat import Message
 from farmd.base.waiting import is_set_within, to_next
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
-from farmd.stories.sentence import ENDED_UNWATCHED
 
 NOT_STARTED = "it did not start: "
 """How the cause of a failed start begins."""
+MISSED = "missed"
+"""As `lost`, for a process whose end farmd finds at its own start: nobody knows when it ended."""
 _START_S, _LONGEST_START_S = 30.0, 600.0
 """Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
 _LOOK_S = 0.02
@@ -52,8 +53,8 @@ class KeptProcess:
     ) -> None:
         """`name` is what people call it, `next_step` what they can do when it does not run.
 
-        `tell` gets `found`, `started`, `lost`, `hangs` or `failed`, and a sentence. `check` runs before each start, and
-        raises FarmError if the process could not work.
+        `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
+        start, and raises FarmError if the process could not work.
         """
         self.trouble = ""
         """Why the process does not run although it is wanted."""
@@ -69,6 +70,8 @@ class KeptProcess:
         self._check = check
         self._line: Line | None = None
         self._tasks: list[asyncio.Task[None]] = []
+        self._is_new = asyncio.Event()
+        """A process has appeared that `run` does not watch yet. A module starts its mirror without `run`'s pause."""
         self._looking = asyncio.Lock()
         self._starting = asyncio.Lock()
         self._patience_s = _START_S
@@ -80,12 +83,13 @@ class KeptProcess:
         now_s, pause_s = asyncio.get_running_loop().time, _PAUSE_S
         try:
             if is_wanted() and self._has_run_since_boot() and await self._look() is None:
-                self._tell("lost", f"the process of {self._name} {ENDED_UNWATCHED}; starting another")
+                self._tell(MISSED, f"the process of {self._name} ended while no farmd watched it; starting another")
             while True:
                 began_s = now_s()
                 line = await self._look()
                 if line is None and is_wanted():
                     line = await self.try_to_start()
+                self._is_new.clear()
                 if line is not None:
                     await line.lost.wait()
                     await reap(line.pid)
@@ -96,7 +100,7 @@ class KeptProcess:
                     if now_s() - began_s > _STEADY_S:
                         pause_s = _PAUSE_S
                         continue
-                await asyncio.sleep(pause_s)
+                await is_set_within(self._is_new, pause_s)
                 pause_s = min(2 * pause_s, _LONGEST_PAUSE_S) if is_wanted() else _PAUSE_S
         finally:
             self.hang_up()
@@ -192,6 +196,7 @@ class KeptProcess:
                     tasks = self._line.listen(self._on_event), self._end_if_it_hangs(self._line)
                     self._tasks = [asyncio.create_task(task) for task in tasks]
                     self.trouble = ""
+                    self._is_new.set()
                     how = "started" if self._is_launching else "found"
                     self._tell(how, f"{self._name} runs" + (" already: taking it over" if how == "found" else ""))
             return self._line

@@ -284,8 +284,8 @@ class MirrorModule:
         """
         self._unanswered_requests += 1
         try:
-            path = f"{module_path(self._keeper.config.name)}/swap"
-            await self._nodes.call(self._peer.name, "POST", path, {}, within_s=_ASK_S)
+            path, cause = f"{module_path(self._keeper.config.name)}/swap", f"{self._peer.name} was not in the farm"
+            await self._nodes.call(self._peer.name, "POST", path, {"cause": cause}, within_s=_ASK_S)
             self._unanswered_requests = 0
         except Refused:
             self._unanswered_requests = 0  # farmd runs there; the machine will ask again.

@@ -27,7 +27,7 @@ from farmd.base.waiting import to_next
 from farmd.config.mirrorfile import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
-from farmd.daemon.keptprocess import KeptProcess
+from farmd.daemon.keptprocess import MISSED, KeptProcess
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
@@ -40,6 +40,7 @@ from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.model.answers import ProblemData
+from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
 """Seconds to wait for an agent that reads its register: longer than a store may take to answer."""
@@ -359,8 +360,11 @@ class Mirrors(Part):
     def _hear_process(self, name: str, kind: str, text: str) -> None:
         if kind == "started" and name in self._advice:
             self._advice.pop(name)()
-        if kind != "found" or self.tells_found:
-            self._tell(f"mirror.process.{kind}", text, {"mirror": name, "cause": text.partition(";")[0]})
+        data = {"mirror": name, "cause": text.partition(";")[0]}
+        if kind == MISSED:
+            self._tell("mirror.process.lost", text, {**data, UNWATCHED: True})
+        elif kind != "found" or self.tells_found:
+            self._tell(f"mirror.process.{kind}", text, data)
 
     def _named(self, name: str, text: str) -> str:
         """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""

@@ -24,6 +24,7 @@ from farmd.daemon.formermirrors import FormerMirrors
 from farmd.daemon.lightmodule import WILLS, LightModule
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.mirrors import Mirrors
+from farmd.daemon.moduledata import data_of
 from farmd.daemon.moduleproblems import NOT_IN_FORCE, is_in_force, module_problems
 from farmd.daemon.pairclients import clients_here
 from farmd.daemon.part import Part, PartStatus
@@ -34,8 +35,6 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
 from farmd.model.answers import (
     CatalogueData,
-    CheckData,
-    DecisionData,
     ModuleClients,
     ModuleData,
     ModuleList,
@@ -55,6 +54,8 @@ from farmd.modules.warming import keep_warm
 
 _AGAIN_S = 5.0
 """Between two attempts to look after a module."""
+_FIRST_S, _FIRST_LOOK_S = 4.0, 0.02
+"""For so long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
 _TRIM_S = 60.0
 """How often logs are kept within bounds."""
 _ORDERS = {
@@ -95,7 +96,7 @@ class ModuleHost(Part):
         self.endpoints = moduleapi.paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
-        self._me = config.me.name
+        self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
         self.shares = ModuleShares(
             config, engine, self._tell, lambda name, can: self._keepers[name].note_others(can=can)
         )
@@ -252,8 +253,18 @@ class ModuleHost(Part):
         """All modules on this node."""
         return [self._data(keeper) for keeper in self._keepers.values()]
 
+    async def _roles_known(self) -> None:
+        """Let a farmd that has just started ask its mirrors. Else it would say that a primary waits, which serves."""
+        for name in self._pairs.keys() - self._early:
+            keeper, pair = self._keepers[name], self._pairs[name]
+            while time.monotonic() < self._waits_until_s:
+                if keeper.has_begun and not pair.doubts(keeper.standing[0]):
+                    break
+                await asyncio.sleep(_FIRST_LOOK_S)
+
     async def show(self) -> PartStatus:
         """All modules on this node, and what is wrong with them."""
+        await self._roles_known()
         modules = self.every()
         unfit = (problem for pair in self._pairs.values() for problem in pair.problems())
         problems = (*module_problems(modules), *unfit)  # That there is no lease is told by itself.
@@ -261,10 +272,12 @@ class ModuleHost(Part):
 
     async def modules(self) -> ModuleList:
         """All modules on this node."""
+        await self._roles_known()
         return ModuleList(modules=await self._under_lease(self.every()))
 
     async def module(self, name: str) -> ModuleData:
         """One module."""
+        await self._roles_known()
         data = self._data(self._keeper(name))
         await self._under_lease([data])
         if name in self._pairs:
@@ -288,7 +301,7 @@ class ModuleHost(Part):
         """Start, stop or restart a module; with a `cause` it counts as a failure that somebody found."""
         keeper = self._keeper(name)
         if verb in _PAIR_ORDERS:
-            return await self._order_pair(name, verb, accept)
+            return await self._order_pair(name, verb, cause, accept)
         if verb in _SWITCHES:
             self._tell(name, f"module.{verb}", _SWITCHES[verb])
             what, _, policy = verb.partition("-")
@@ -314,13 +327,13 @@ class ModuleHost(Part):
             )
         return self._pairs[name]
 
-    async def _order_pair(self, name: str, verb: str, accept: str) -> Operation:
+    async def _order_pair(self, name: str, verb: str, cause: str, accept: str) -> Operation:
         pair = self.pair(name)
         if verb == "trial":
             self._trials[name].begin()
         else:
             await (pair.swap() if verb == "swap" else pair.promote(accept))
-        self._tell(name, f"module.{verb}_requested", f"{_PAIR_ORDERS[verb]}: somebody ordered it")
+        self._teller(name)(f"module.{verb}_requested", f"{_PAIR_ORDERS[verb]}: {cause or 'somebody ordered it'}", cause)
         return Operation(accepted=True, text=f"{name} {_PAIR_ORDERS[verb]}")
 
     async def set_resource(self, name: str, resource: str, state: ResourceState) -> Operation:
@@ -354,7 +367,7 @@ class ModuleHost(Part):
         return await moduleplan.plan(name, wanted, self._config, self._nodes)
 
     def _data(self, keeper: ModuleKeeper) -> ModuleData:
-        data = _data(keeper, self._decisions.of(keeper.config.name))
+        data = data_of(keeper, self._decisions.of(keeper.config.name))
         if keeper.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
         if (trial := self._trials.get(keeper.config.name)) is not None:
@@ -388,33 +401,3 @@ class ModuleHost(Part):
 
     def _tell(self, name: str, kind: str, text: str, **more: object) -> None:
         self._daemon.tell(kind, f"{name} {text}", {"module": name, **more})
-
-
-def _data(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
-    machine, config = keeper.machine, keeper.config
-    state, readiness = keeper.standing
-    checks, seen = keeper.checks, keeper.checks.seen()
-    missing = keeper.waits_for
-    return ModuleData(
-        name=config.name,
-        mode=config.mode,
-        state=state,
-        readiness=readiness,
-        since=keeper.since,
-        wanted=machine.wanted,
-        serving=bool(keeper.serving),
-        waits_for=missing.why,
-        way_out=missing.way_out,
-        trouble=machine.trouble,
-        fails=bool(machine.rests_for),
-        restarts=machine.loops.count(time.monotonic()),
-        services=list(config.services),
-        vips=[str(vip) for vip in config.vips],
-        checks=[
-            CheckData(resource=name, state=state, text=seen.get(name, "set by a script"), took_ms=checks.took_ms(name))
-            for name, state in sorted(checks.states().items())
-        ],
-        decisions=decided,
-        paused=keeper.is_paused,
-        at_boot=keeper.at_boot,
-    )

@@ -163,11 +163,9 @@ class TakeoverMachine:
         """Why the module does not run here, or what is on its way."""
         self._way_out = ""
         self._peer = peer
-        self._by_itself, self._manual = manual is None, manual
-        self._only_person = only_person
-        self._is_fenced = is_fenced
+        self._by_itself, self._manual, self._only_person = manual is None, manual, only_person
+        self._is_fenced, self._peer_is_default = is_fenced, peer_is_default
         self._no_lease_since_s: float | None = None
-        self._peer_is_default = peer_is_default
         self._asked: MirrorVerb | None = None
         """The order that the mirror has not answered yet."""
         self._peer_was_there = False
@@ -218,7 +216,9 @@ class TakeoverMachine:
         elif seen.copy.connected and seen.copy.peer_serves:
             self._peer_was_there = True  # It may die before this node, which has just started, is in a view with it.
         if seen.copy.role is CopyRole.PRIMARY:
-            return self._as_primary(now_s, seen)
+            is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
+            news = [TellPair("module.takes_over", f"takes over: {self._peer} was primary, but did not serve it")]
+            return [*news * is_handed, *self._as_primary(now_s, seen)]
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
         if seen.runs:

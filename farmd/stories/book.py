@@ -25,6 +25,10 @@ TAKEOVER = "module.takes_over"
 """A module that runs on one node at a time starts on another one."""
 UNSERVED_MS = "unserved_ms"
 """In the data of a takeover: how long ago its node last saw a primary. Missing if that farmd has seen none."""
+UNWATCHED = "unwatched"
+"""In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
+SWAP = "module.swap_requested"
+"""A person has ordered a handover. If the event has a cause, the other node has asked for it, after a failure."""
 STANDBY = "module.standby"
 """It belongs to no story: stories take each node that has events of a module for a node that ran it."""
 TROUBLES = (
@@ -52,7 +56,7 @@ _AWAITED = {
     "service.lost": "service.back",
     "service.silent": "service.heard",
     TAKEOVER: "module.state",
-    **dict.fromkeys(("module.restart", "module.stopstart", "module.wait", "module.swap_requested"), "module.state"),
+    **dict.fromkeys(("module.restart", "module.stopstart", "module.wait", SWAP), "module.state"),
 }
 """The event that must follow each of these before the story of a service or of a module can be over."""
 _IN_VAIN = (TAKEOVER, "module.refused")
@@ -86,6 +90,8 @@ class Draft:
     """Whether it was told while it still went on."""
     known: str = ""
     """What people have read of it."""
+    late_ms: int = 0
+    """How late farmd heard of its first event. The times after which it is told count from then."""
 
     @property
     def may_begin_earlier(self) -> bool:
@@ -120,7 +126,7 @@ class StoryBook:
         leaves = moment.kind == "module.share" and not moment.data["serves"]
         for draft in self._open:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):
-                draft.last_ms = max(draft.last_ms, moment.at_ms)
+                draft.last_ms = max(draft.last_ms, moment.at_ms + moment.late_ms)
                 is_met = moment.kind.startswith(draft.awaits) or (draft.kind, moment.kind) == _IN_VAIN
                 draft.awaits = _awaited(draft, moment) or ("" if is_met else draft.awaits)
                 draft.ordered = draft.ordered and not (moment.kind in TROUBLES and moment.kind.startswith("module."))
@@ -129,16 +135,17 @@ class StoryBook:
         if module and moment.kind == "service.silent":
             return  # The module says itself why it does not serve; it may just be starting.
         if not any(draft.module == module and self._me in draft.nodes for draft in self._open):
-            self._begin(number, moment, module, self._me, ordered=ordered)
+            self._begin(number, moment, module, self._me, ordered=ordered and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
         """Stories to be told now. Those that are over are in the book no more."""
         for draft in list(self._open):
-            if (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or now_ms - draft.began_ms >= LONGEST_MS:
+            open_ms = now_ms - draft.began_ms - draft.late_ms
+            if (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
                 draft.is_over = True
                 self._open.remove(draft)
                 yield draft
-            elif not draft.is_told and now_ms - draft.began_ms >= FIRST_MS:
+            elif not draft.is_told and open_ms >= FIRST_MS:
                 yield draft
                 draft.is_told = True
 
@@ -158,14 +165,14 @@ class StoryBook:
         for draft in self._open:
             if not draft.module and self._me not in draft.nodes and moment.at_ms - draft.began_ms < _TOGETHER_MS:
                 draft.nodes = tuple(dict.fromkeys((*draft.nodes, node)))
-                draft.last_ms = moment.at_ms
+                draft.last_ms = moment.at_ms + moment.late_ms
                 return
         self._begin(number, moment, "", node, ordered=False)
 
     def _begin(self, number: int, moment: Moment, module: str, node: str, *, ordered: bool) -> None:
         ident = f"{self._me}-{number}"
-        draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms, ordered, moment.kind)
-        draft.awaits = _awaited(draft, moment)
+        draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms + moment.late_ms, ordered, moment.kind)
+        draft.awaits, draft.late_ms = _awaited(draft, moment), moment.late_ms
         self._open.append(draft)
 
 

@@ -21,6 +21,8 @@ class Moment:
     text: str
     data: Mapping[str, Any] = field(default_factory=dict)
     """The event's data, with the names of nodes instead of their numbers."""
+    late_ms: int = 0
+    """How much later its farmd heard of it: that farmd did not run at the time."""
 
     @property
     def module(self) -> str:
@@ -68,7 +70,9 @@ def moments_of(node: str, events: Iterable[EventData], names: FarmNames, ahead_m
         for key in ("members", "to"):
             if key in data:
                 data[key] = [names.nodes[number] for number in data[key] if number in names.nodes]
-        found.append(Moment(node, utc_ms(event["at"]) - ahead_ms, event["type"], event["text"], data))
+        heard_ms = utc_ms(event["at"])
+        late_ms = max(0, heard_ms - utc_ms(data["at"])) if "at" in data else 0
+        found.append(Moment(node, heard_ms - late_ms - ahead_ms, event["type"], event["text"], data, late_ms))
     return found
 
 

@@ -7,7 +7,8 @@ from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
-from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, TAKEOVER, UNSERVED_MS, Draft
+from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
+from farmd.stories.downtime import again, is_noticed_late, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
 
 
@@ -30,7 +31,8 @@ class StoryText:
 def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time."""
     if draft.module:
-        return _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
+        told = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
+        return told if draft.ordered else replace(told, text=told.text + again(draft, moments))
     # The events of a node that was removed since have no name any more.
     if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments)
@@ -74,14 +76,12 @@ _ORDERED = {
     "module.restart_requested": "restarted",
     "module.stopstart_requested": "stopped and started again",
     "module.forcestop_requested": "ended by force",
-    "module.swap_requested": "handed over to its other node",
+    SWAP: "handed over to its other node",
     "module.prim_requested": "made primary",
     "module.trial_requested": "tried on a clone of its copy",
 }
 LEFT = "gave its clients away"
 """The cause that a story gives for a node until that node is back and can tell more."""
-ENDED_UNWATCHED = "ended while no farmd watched it"
-"""What farmd says of a process whose end it finds at its own start."""
 _GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
@@ -94,8 +94,6 @@ _MISSED, _FOUND = ("service.lost", "service.silent"), ("service.back", "service.
 _BACK = (*_FOUND, "module.share", "share.taken")
 """After these events its node answers them again, or gets them whether it can or not."""
 _FOR_GOOD = ("module.gave_up", "module.stopped", "module.failed")
-_NEAR_MS = 2_000
-"""A mirror's end is the cause if it is this close to the module's first event, before or after it."""
 
 
 def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
@@ -106,11 +104,13 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if draft.ordered:
         done = next((words for kind, words in _ORDERED.items() if kind in kinds), "changed")
         by = next((str(one.data["by"]) for one in own if "by" in one.data), "somebody")
-        waited_ms = _handed_over(draft, moments) if "module.swap_requested" in kinds else None
+        waited_ms = _handed_over(draft, moments) if SWAP in kinds else None
         waited = f" Clients waited {span(waited_ms)}." if waited_ms else ""
         return StoryText(f"{by} ordered it", f"{subject} was {done}, because {by} ordered it.{waited}", waited_ms)
-    ends = [one for one in moments if (one.node, one.mirror) == (node, draft.module) and one.kind in MIRROR_ENDS]
-    cause = next((one.cause for one in ends if abs(one.at_ms - draft.began_ms) < _NEAR_MS), _cause(own, moments))
+    if draft.kind == SWAP and own and own[0].cause:
+        return _asked_for(draft, own[0], moments)
+    broken = mirror_end(draft, draft.began_ms, moments)
+    cause = _cause(own, moments) if broken is None else broken.cause
     if "module.hands_over" in kinds and (left := _why_left(draft, moments, {node})) and not left.endswith(LEFT):
         cause = left  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
@@ -118,7 +118,7 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     share = next((one for one in reversed(own) if one.kind == "module.share"), None)
     is_back = share is not None and bool(share.data.get("serves"))
     if is_back and share is not None:
-        end = f" It was well again after {_outage(share.at_ms - draft.began_ms, cause)}."
+        end = f" It was well again after {outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))}."
     elif kinds & set(_FOR_GOOD):
         end = f" Mend that, then run `farmctl module start {draft.module}`."
     elif "module.hands_over" in kinds:
@@ -132,6 +132,19 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     return StoryText(
         cause, f"{subject} {verb}, because {cause}.{moved}{end}", waited_ms, needs_help=bool(end) and not is_back
     )
+
+
+def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
+    """This node was primary outside of the farm, so the other node asked for the module. Clients waited before that."""
+    since_ms = silent_since(draft, moments)
+    cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
+    text = f"{draft.module} on {request.node} was {_ORDERED[SWAP]}, because {cause}."
+    shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
+    served = next((one for one in shares if one.at_ms > request.at_ms and one.data.get("serves")), None)
+    if served is None:
+        return StoryText(cause, text)
+    waited_ms = served.at_ms - (request.at_ms if since_ms is None else since_ms)
+    return StoryText(cause, f"{text} Clients waited {outage(waited_ms, is_longer=since_ms is None)}.", waited_ms)
 
 
 def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
@@ -194,6 +207,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     there = [one for one in before if draft.module in (one.module, one.mirror) and one.node != node]
     orders = [one for one in there if one.kind in _GIVEN_UP and not lost]
     broken = next((one for one in reversed(there) if one.kind in (*_FOR_GOOD, *MIRROR_ENDS) and one.cause), None)
+    if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
+        broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
     if lost:
         cause = _why_lost(replace(draft, nodes=lost), moments)
     elif orders:
@@ -215,13 +230,9 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if served is None:
         return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
     waited_ms = served.at_ms - since_ms
-    text += f" Clients waited {_outage(waited_ms, cause)}."
+    was_idle = any((one.node, one.module, one.kind) == (node, draft.module, "module.asks") for one in before)
+    text += f" Clients waited {outage(waited_ms, is_longer=not lost and (was_idle or is_noticed_late(broken)))}."
     return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
-
-
-def _outage(lasted_ms: int, cause: str) -> str:
-    """The length of an outage. If no farmd saw its beginning, it began earlier than the story."""
-    return f"at least {span(lasted_ms)}" if ENDED_UNWATCHED in cause else span(lasted_ms)
 
 
 def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
@@ -324,6 +335,9 @@ def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
 def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
     """What happened to the draft's nodes, from their own events; "" if these do not say."""
     own = [one for one in moments if one.node in draft.nodes and one.at_ms >= draft.began_ms - 10_000]
+    if (new_ms := next((one.at_ms for one in own if one.kind == "engine.started"), None)) is not None:
+        # A new engine reports a stall if its start was slow.
+        own = [one for one in own if one.kind != "engine.stalled" or abs(one.at_ms - new_ms) > _SLOW_START_MS]
     # `server.young` counts as a start of the server if it lies after the story's beginning.
     kinds = {_STARTED if one.kind == "server.young" and one.at_ms > draft.began_ms else one.kind for one in own}
     for kind, words in _CONFESSIONS.items():
@@ -333,11 +347,12 @@ def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
 
 
 _STARTED = "server.started"
+_SLOW_START_MS = 1_000
 _CONFESSIONS = {
     _STARTED: "{} lost power or was rebooted",
     "engine.hangs": "the membership engine of {} hung",
     "engine.lost": "the membership engine of {} ended",
-    "engine.stalled": "{} was frozen for a while",  # A new engine reports this, too, if its start was slow.
+    "engine.stalled": "{} was frozen for a while",
     "lease.lost": "{} ran on, but lost contact with the others",  # By its network, or by another farm.key.
     "engine.started": "farmd and its engine were ended on {}",
 }

@@ -96,7 +96,7 @@ def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: 
         running.cancel()
         return kind
 
-    assert asyncio.run(first_word()) == ("lost" if end == "killed" else "failed")
+    assert asyncio.run(first_word()) == (keptprocess.MISSED if end == "killed" else "failed")
 
 
 def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -> None:
@@ -152,3 +152,28 @@ def test_the_kernel_says_that_a_process_is_ending() -> None:
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         assert is_ending(child.pid)
     assert not is_ending(child.pid)
+
+
+def test_a_process_that_another_caller_starts_during_a_pause_is_watched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keptprocess, "_PAUSE_S", 600.0)
+    monkeypatch.setattr(keptprocess, "reap", AsyncMock())
+    told, path = asyncio.Queue[str](), tmp_path / "socket"
+
+    async def die() -> list[str]:
+        launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "not now", "")))
+        program = LastingProcess("", "", ())
+        process = KeptProcess("db", path, program, launcher, print, lambda kind, _: told.put_nowait(kind), "")
+        runs = asyncio.create_task(process.run(lambda: True))
+        assert await told.get() == "failed"
+        server = LineServer(path, lambda *_: {})
+        await server.start()
+        await process.ask("pulse", within_s=10)
+        await server.close()
+        try:
+            return [await told.get(), await told.get()]
+        finally:
+            runs.cancel()
+
+    assert asyncio.run(asyncio.wait_for(die(), 10)) == ["found", "lost"]

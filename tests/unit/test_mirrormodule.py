@@ -457,3 +457,30 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
         mirrors.status.return_value = STATUS | {"why": "", "peer": peer, "history": []}
         asyncio.run(module._step())
     tell.assert_called_once_with("module.takes_over", ANY, ANY, {"unserved_ms": 7000} if was_led else {})
+
+
+def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
+    mirrors, keeper, engine = AsyncMock(on_news={}), MagicMock(), AsyncMock(goes_by_our_config=lambda _: True)
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
+    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    module = module_with(mirrors, keeper, engine)
+    host = ModuleHost(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
+    host._keepers, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
+
+    async def ask_early() -> str:
+        listed, _ = await asyncio.gather(host.modules(), module._step())
+        return listed["modules"][0]["state"]
+
+    assert asyncio.run(ask_early()) == "PRIM"
+
+
+def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
+    nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
+    asyncio.run(module_with(AsyncMock(on_news={}), keeper, AsyncMock(), nodes)._ask_for_handover())
+    host = ModuleHost(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
+    host._keepers, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
+
+    asyncio.run(host.order("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
+
+    assert daemon.tell.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}

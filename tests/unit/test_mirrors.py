@@ -120,6 +120,14 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
     assert kinds == ["lost", "failed", "signalled", "started", "started"]
 
 
+def test_an_end_that_no_farmd_saw_is_a_loss_whose_time_is_unknown(tmp_path: Path) -> None:
+    told = MagicMock()
+    Mirrors(tmp_path, MagicMock(), told)._hear_process("m", "missed", "it ended")
+    told.assert_called_once_with(
+        "mirror.process.lost", "it ended", {"mirror": "m", "cause": "it ended", "unwatched": True}
+    )
+
+
 def test_an_event_that_farmd_hears_late_says_when_it_happened(tmp_path: Path) -> None:
     told, at = MagicMock(), utc_of_s(time.time() - 35)
     Mirrors(tmp_path, MagicMock(), told)._hear("m", {"type": "mirror.secondary", "text": "done", "data": {}, "at": at})

@@ -23,7 +23,7 @@ from farmd.model.storydata import StoryData
 from farmd.stories.book import QUIET_MS, Draft, StoryBook
 from farmd.stories.moments import FarmNames, Moment, moments_of, span, utc_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import ENDED_UNWATCHED, tell
+from farmd.stories.sentence import tell
 from farmd.stories.timeline import silence, timeline
 from tests.unit import farms
 
@@ -202,7 +202,10 @@ def lost(*numbers: int, cut: int = 0) -> list[EventData]:
     ("confession", "why"),
     [
         ([], "node1 fell silent"),
-        ([event(5, 9000, "engine.started"), event(6, 9000, "x")], "farmd and its engine were ended on node1"),
+        (
+            [event(5, 9000, "engine.started"), event(6, 9030, "engine.stalled")],
+            "farmd and its engine were ended on node1",
+        ),
         ([event(5, 1500, "engine.stalled")], "node1 was frozen for a while"),
         ([event(5, 900, "lease.lost")], "node1 ran on, but lost contact with the others"),
         ([event(5, 1500, "server.started"), event(6, 1900, "engine.started")], "node1 lost power or was rebooted"),
@@ -804,7 +807,58 @@ def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
     assert text.endswith("Clients may have waited for some seconds before, until the fault was noticed.")
 
 
-def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound() -> None:
-    end = event(1, 0, "mirror.process.lost", mirror="web", cause=f"its mirror {ENDED_UNWATCHED}")
-    book, moments = hear("node1", [end, *KILLED])
+@pytest.mark.parametrize(
+    "first",
+    [
+        event(1, 0, "mirror.process.lost", mirror="web", cause="it ended", unwatched=True),
+        event(1, 0, "mirror.process.hangs", mirror="web", cause="it does not answer"),
+    ],
+)
+def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound(first: EventData) -> None:
+    book, moments = hear("node1", [first, event(2, 20, "mirror.process.lost", mirror="web", cause="x"), *KILLED])
     assert "It was well again after at least " in tell(book.drafts[0], moments).text
+    book, theirs = hear("node2", TAKEN_AGAIN)
+    told = tell(book.drafts[0], [*moments[:4], *theirs])
+    assert told.text.endswith(f"node1 gave it up: {first['data']['cause']}. Clients waited at least 6.9 s.")
+
+
+def test_failures_that_follow_each_other_within_seconds_are_all_in_the_story() -> None:
+    events = []
+    for at_ms in (0, 3300, 6600):
+        events += [
+            event(1, at_ms, "mirror.process.lost", mirror="web", cause="its mirror ended"),
+            event(2, at_ms + 100, "module.share", module="web", cause="nginx ended", serves=False),
+            event(3, at_ms + 3000, "module.share", module="web", serves=True),
+        ]
+    stop = [event(4, 9900, "module.stop_requested", module="web"), event(5, 9910, "module.share", **events[1]["data"])]
+    for heard in (events, [*events, *stop]):
+        book, moments = hear("node1", heard)
+        (draft,) = book.drafts
+        assert tell(draft, moments).text.endswith(" It failed 3 times in all, later because its mirror ended.")
+
+
+def test_a_handover_that_the_other_node_asks_for_is_no_order_and_counts_from_the_failure() -> None:
+    own = [
+        event(1, 540, "engine.lost"),
+        event(2, 3300, "module.swap_requested", module="web", by="farmd on node2", cause="node1 was not in the farm"),
+        event(3, 3350, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
+    ]
+    book, moments = hear("node1", own)
+    (draft,) = (one for one in book.drafts if one.module)
+    failure = moments_of("node2", lost(0), NAMES)
+    serves = moments_of("node2", [event(20, 4230, "module.share", module="web", serves=True)], NAMES)
+
+    assert not draft.ordered
+    handed = "web on node1 was handed over to its other node, because"
+    text = tell(draft, sorted([*moments, *failure, *serves], key=lambda one: one.at_ms)).text
+    assert text == f"{handed} the membership engine of node1 ended. Clients waited 3.7 s."
+    text = tell(draft, [*moments, *serves]).text
+    assert text == f"{handed} node1 was not in the farm. Clients waited at least 0.93 s."
+
+
+def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
+    late = [event(1, 20_000, "lease.lost", at=event(0, 1000, "")["at"])]
+    late.append(event(2, 20_001, "lease.regained", at=event(0, 8000, "")["at"]))
+    book, moments = hear("node1", late)
+    assert tell(book.drafts[0], moments).text.endswith("so it served nobody for 7 s.")
+    assert not list(book.due(utc_ms(late[0]["at"]) + QUIET_MS - 1)), "what the new farmd does about it is still to come"

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a module's clients began to wait, and whether they had to wait again within one story. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from farmd.stories.book import MIRROR_ENDS, UNWATCHED, Draft
+from farmd.stories.moments import Moment, span
+
+_NEAR_MS = 2_000
+"""A mirror's end is the cause if it is this close to the module's own event, before or after it."""
+_MEMBERSHIP = ("member.failed", "member.joined", "member.left")
+
+
+def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | None:
+    """The event that took the module's files away on the draft's node at about `at_ms`; None if none did."""
+    own = (one for one in moments if (one.node, one.mirror) == (draft.nodes[0], draft.module))
+    return next((one for one in own if one.kind in MIRROR_ENDS and abs(one.at_ms - at_ms) < _NEAR_MS), None)
+
+
+def is_noticed_late(end: Moment | None) -> bool:
+    """Whether clients waited already before this event: the agent hung, or no farmd saw its end."""
+    return end is not None and (end.kind == "mirror.process.hangs" or bool(end.data.get(UNWATCHED)))
+
+
+def outage(lasted_ms: int, *, is_longer: bool) -> str:
+    """The length of an outage. `is_longer`: it began earlier than any event says."""
+    return f"at least {span(lasted_ms)}" if is_longer else span(lasted_ms)
+
+
+def silent_since(draft: Draft, moments: Sequence[Moment]) -> int | None:
+    """When the others last heard the draft's node, if they had lost it before the story began; else None."""
+    about = [one for one in moments if one.kind in _MEMBERSHIP and one.member in draft.nodes]
+    last = next((one for one in reversed(about) if one.at_ms <= draft.began_ms), None)
+    if last is None or last.kind != "member.failed":
+        return None
+    for one in moments:
+        if (one.node, one.kind) == (last.node, "failover.done") and 0 <= one.at_ms - last.at_ms < _NEAR_MS:
+            return one.at_ms - sum(int(one.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
+    return last.at_ms
+
+
+def again(draft: Draft, moments: Sequence[Moment]) -> str:
+    """A sentence about the module's further failures in this story, each after it had served again; "" without any."""
+    causes, serves = [], False
+    for one in moments:
+        if (one.node, one.module) != (draft.nodes[0], draft.module) or one.at_ms < draft.began_ms:
+            continue
+        if one.kind == "module.share":
+            if serves and not one.data.get("serves"):
+                causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)
+            serves = bool(one.data.get("serves"))
+        elif one.kind == "module.hands_over" or (one.kind.endswith("_requested") and not one.cause):
+            serves = False  # What follows an order or a drain is no failure.
+    if not causes:
+        return ""
+    return f" It failed {len(causes) + 1} times in all, later because {', and because '.join(dict.fromkeys(causes))}."
