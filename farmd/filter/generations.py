@@ -61,8 +61,6 @@ class Generations:
 
         `listened`: the indices of its rules for which an application has listened here (`set_listened`). If both
         generations have `config_id`, the inactive one is the newer.
-
-        If both generations have `config_id`, the one that was written last is the other one.
         """
         other = 1 - self._generation()
         if self._config_id(other) == config_id != NO_CONFIG:

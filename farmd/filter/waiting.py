@@ -7,6 +7,7 @@ goes on. The next engine writes planes and lease into the new filter, and then p
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import KernelError
@@ -42,6 +43,7 @@ def put_in_place(pin_dir: Path, number: int) -> None:
         return
     if number_of(folder(pin_dir)) != number:
         raise KernelError("the filter", "farmd has loaded a newer filter meanwhile", "Wait: another engine starts")
+    _copy_macs(pin_dir)
     with Program.get(folder(pin_dir) / "fence") as guard:
         for pin in pin_dir.glob("link-*"):  # Behind a load balancer there is no link, and no filter.
             with FilterLink.get(pin) as link, Program.get(folder(pin_dir) / "filter") as program:
@@ -54,6 +56,13 @@ def put_in_place(pin_dir: Path, number: int) -> None:
     for pin in sorted(folder(pin_dir).iterdir(), key=lambda pin: pin.name in ("active", IMAGE)):
         pin.replace(pin_dir / pin.name)
     folder(pin_dir).rmdir()
+
+
+def _copy_macs(pin_dir: Path) -> None:
+    """Give the waiting filter the other nodes' MAC addresses. Without them it sends no packet on."""
+    with suppress(FileNotFoundError), Map.get(pin_dir / "macs") as old, Map.get(folder(pin_dir) / "macs") as new:
+        if old.shape() == new.shape():
+            new.write(0, old.read(0, old.shape().value_size))
 
 
 def forget(pin_dir: Path) -> None:

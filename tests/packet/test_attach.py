@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,9 @@ from farmd.filter import waiting
 from farmd.filter.control import OBJECT, Filter, purge
 from farmd.filter.kernel import FilterLink, Map, load, xdp_presence
 from farmd.filter.links import link_pin
+from farmd.filter.routes import KernelRoutes
 from farmd.model.interfaces import InterfaceFacts
+from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
@@ -238,8 +240,12 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     number = waiting.number_of(waiting.folder(fresh.pin_dir))
     with pytest.raises(KernelError, match="a newer filter"):
         fresh.run(waiting.put_in_place, fresh.pin_dir, number - 1)
+    with closing(KernelRoutes(fresh.pin_dir)) as routes:
+        routes.write_mac(0, NodeId(2), b"abcdef")
     fresh.run(waiting.put_in_place, fresh.pin_dir, number)
 
+    with closing(KernelRoutes(fresh.pin_dir)) as routes:
+        assert routes.macs_of(NodeId(2)) == {b"abcdef"}, "else `directed` drops packets for up to a second"
     assert fresh.run(xdp_presence, fresh.facts.ifindex).any not in (0, before)
     assert waiting.newest(fresh.pin_dir) == fresh.pin_dir
     again = fresh.attach()
