@@ -150,10 +150,10 @@ class _StrangersParser(h11.Connection):
             raise h11.RemoteProtocolError("too many or too long headers")
         if _BLANKS in head.translate(_TO_BLANKS):
             raise h11.RemoteProtocolError("too many blanks")
-        event = super().next_event()
-        if isinstance(event, h11.Request) and b"transfer-encoding" in dict(event.headers):
+        # Before h11 has read the request: after a HEAD it would refuse the body of our answer, with a line in the log.
+        if b"\ntransfer-encoding:" in head.lower():
             raise h11.RemoteProtocolError("a body needs Content-Length")
-        return event
+        return super().next_event()
 
 
 class _Connection(H11Protocol):
@@ -266,7 +266,7 @@ def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> so
     except OSError as error:
         made.close()
         cause = f"it cannot be listened on ({reason(error)})"
-        step = "Choose another address or port in farm.toml, or end what listens there"
+        step = "Choose another address or port in farm.toml, or end what listens there and restart farmd"
         raise KernelError(f"{what} on {address} port {port}", cause, step) from error
     return made
 

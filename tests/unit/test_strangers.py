@@ -308,13 +308,14 @@ def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
     ],
     ids=["chunks", "a bad chunk", "many headers", "a long header", "many blanks"],
 )
+@pytest.mark.parametrize("method", [b"GET", b"HEAD"])
 def test_a_request_that_is_dear_to_parse_is_refused_without_a_word_in_the_log(
-    caplog: pytest.LogCaptureFixture, rest: bytes
+    caplog: pytest.LogCaptureFixture, rest: bytes, method: bytes
 ) -> None:
     async def check() -> bytes:
         async with slow_site(ClientLimits()) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n" + rest)
+            writer.write(method + b" /page HTTP/1.1\r\nHost: n\r\n" + rest)
             answer = await reader.read()
             writer.close()
             return answer
