@@ -75,10 +75,16 @@ class RevisionArchive:
             self._path(old.revision).unlink(missing_ok=True)
 
     def is_installed(self, revision: Revision) -> bool:
-        """Whether the revision's files are where farmd reads them. A power cut after `add` may have prevented that."""
-        with suppress(OSError):
-            return (self._folder / "placed").read_text() == revision.rank.digest
-        return False
+        """Whether the revision's files are where farmd reads them. A power cut after `add` may have prevented that.
+
+        Also true if a newer revision is there: that it cannot be read now is no reason to go back.
+        """
+        try:
+            placed = (self._folder / "placed").read_text()
+        except OSError:
+            return False
+        newer = (path for path in self._folder.glob("*.json") if path.name > self._path(revision).name)
+        return placed == revision.rank.digest or any(path.name.endswith(f"-{placed}.json") for path in newer)
 
     def set_installed(self, revision: Revision) -> None:
         """Its files are in their place. Raises OSError."""

@@ -455,6 +455,16 @@ def test_a_power_cut_in_the_middle_is_made_good_at_the_next_start(cluster: Clust
     assert cluster.files("node0") == files
 
 
+def test_an_older_revision_is_not_installed_because_the_newest_cannot_be_read(cluster: Cluster) -> None:
+    keeper = cluster.keepers["node0"]
+    for vip in ("192.0.2.102", "192.0.2.103"):
+        asyncio.run(cluster.change("node0", files := cluster.with_vip("node0", vip), "ops", "a test"))
+    keeper.archive._path(keeper.newest()).write_text("")
+
+    assert not folder.finish(keeper.farm_toml, keeper.archive)
+    assert cluster.files("node0") == files
+
+
 def test_an_edit_that_nobody_has_applied_outlives_a_restart(cluster: Cluster) -> None:
     farm_toml = cluster.keepers["node0"].farm_toml
     state = f'state_dir = "{farm_toml.parent / "state"}"\n'
