@@ -66,7 +66,10 @@ class Changed(NamedTuple):
 
 
 class ConfigurationKeeper:
-    """Makes and takes revisions on this server. If a method raises a FarmError, nothing has changed."""
+    """Makes and takes revisions on this server.
+
+    After a FarmError a revision may be archived all the same, here or elsewhere. It then still comes into force.
+    """
 
     def __init__(
         self,

@@ -66,8 +66,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
         served_last=bool(history) and history[-1]["node"] == status["node"],
         is_full=status.get("full") is True,
         peer_is_full=peer.get("full") is True,
-        # The agent refuses a swap for either reason, so the application must not be stopped for one.
-        peer_lacks_arbiter=peer.get("lacks_arbiter") is True or peer.get("unwritable") is True,
+        peer_cannot_serve=peer.get("lacks_arbiter") is True or peer.get("unwritable") is True,
         runs_there=role is CopyRole.PRIMARY and peer.get("old_application") is True,
         is_split=role is CopyRole.IDLE and status["split"],
     )

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
@@ -51,7 +52,8 @@ class HealthChecks:
         self._clock_ns = clock_ns
         self._ask_engine = report
         self._report = SharedAnswer(self._patient_report, _REPORT_S)
-        self._listeners = SharedAnswer(lambda: asyncio.to_thread(listeners), _LISTENERS_S)
+        own = ThreadPoolExecutor(1, "health")  # A disk that hangs may hold all of asyncio's threads.
+        self._listeners = SharedAnswer(lambda: asyncio.get_running_loop().run_in_executor(own, listeners), _LISTENERS_S)
         self.stopping = False
         """Set when this daemon ends and none follows at once."""
 

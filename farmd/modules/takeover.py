@@ -73,7 +73,7 @@ class CopySeen:
     is_full: bool = False
     """Its disk has no room left."""
     peer_is_full: bool = False
-    peer_lacks_arbiter: bool = False  # The arbiter would not let the other node become primary.
+    peer_cannot_serve: bool = False  # The other node cannot reach the arbiter, or cannot write.
     runs_there: bool = False
     """This copy is primary, and farmd on the other node has not said that the application has ended there."""
     is_split: bool = False
@@ -270,8 +270,8 @@ class TakeoverMachine:
         self._note_sync(now_s, seen)
         if not (seen.drained or seen.copy.is_full or not seen.wanted) or not seen.peer_in_view:
             self._went = False
-        if seen.wanted and seen.copy.peer_lacks_arbiter:
-            self._went = False  # The mirror has refused the swap. A drain goes on when the arbiter is back.
+        if seen.wanted and seen.copy.peer_cannot_serve:
+            self._went = False  # The mirror has refused the swap. A drain goes on when the peer is mended.
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
@@ -409,7 +409,7 @@ def can_hand_over(seen: PairSeen) -> bool:
 
 
 def _is_unfit_there(seen: PairSeen) -> bool:
-    return seen.copy.peer_is_full or seen.copy.peer_lacks_arbiter or seen.peer_drained or not seen.peer_wanted
+    return seen.copy.peer_is_full or seen.copy.peer_cannot_serve or seen.peer_drained or not seen.peer_wanted
 
 
 _WORDS = {

@@ -336,7 +336,7 @@ def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
     """What happened to the draft's nodes, from their own events; "" if these do not say."""
     own = [one for one in moments if one.node in draft.nodes and one.at_ms >= draft.began_ms - 10_000]
     if (new_ms := next((one.at_ms for one in own if one.kind == "engine.started"), None)) is not None:
-        # A new engine reports a stall if its start was slow.
+        # An engine that takes over a lease reports a slow start as a stall.
         own = [one for one in own if one.kind != "engine.stalled" or abs(one.at_ms - new_ms) > _SLOW_START_MS]
     # `server.young` counts as a start of the server if it lies after the story's beginning.
     kinds = {_STARTED if one.kind == "server.young" and one.at_ms > draft.began_ms else one.kind for one in own}

@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 import pytest
 
 from farmd.cluster.engine.servicewatch import ServiceWatch
+from farmd.config.farmconfig import TIMINGS
 from tests.unit import farms
 
 MS = 1_000_000
@@ -35,6 +37,14 @@ def test_a_service_network_that_falls_silent_alone_is_lost(watch: Make) -> None:
     service.heard(300 * MS, 0)
     assert service.usable(410 * MS)
     assert not service.deaf
+
+
+def test_the_silence_is_measured_by_the_timing_in_force() -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as ask:
+        view = replace(farms.view(frozenset(farms.NODES[:3])), lease_ns=500 * MS)
+        service = ServiceWatch(("lo",), ask, replace(farms.config(), timing=TIMINGS["fast"]), 0, lambda: view)
+        service.heard(300 * MS, 1)
+        assert service.usable(300 * MS)
 
 
 def test_of_two_servers_nobody_knows_whose_network_is_lost(watch: Make) -> None:

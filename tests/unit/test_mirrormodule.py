@@ -173,7 +173,7 @@ def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer:
         asyncio.run(module.swap())
     assert module._shall_leave is (answer is BadRequest)
     for fault in ("lacks_arbiter", "unwritable"):
-        assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_lacks_arbiter
+        assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
 
 
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:

@@ -420,7 +420,7 @@ def test_people_see_safekits_states() -> None:
 
 
 def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> None:
-    node, lacking = Node(), replace(SERVES, peer_lacks_arbiter=True)
+    node, lacking = Node(), replace(SERVES, peer_cannot_serve=True)
     assert node.look(lacking, runs=True, drained=True) == [True]
     assert node.look(SERVES) == [False]
     assert node.look(runs=False) == [MirrorVerb.SWAP]

@@ -201,7 +201,7 @@ class Engine:
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
         if slept > _SUSPEND_TOLERANCE_NS:
             self._filter.renew(0)  # The planes stay as the core knows them: the next renewal opens them again.
-        if pause > self._config.timing.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:
+        if pause > self._node.view.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:
             self._transport.drop_backlog()
             now = self._alive_ns = boot_ns()
             self._execute(self._node.stalled(now, pause))

@@ -15,7 +15,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 
-from farmd.config.farmconfig import ClusterConfig
+from farmd.config.farmconfig import TIMINGS, ClusterConfig, Timing
 from farmd.host import interfaces
 from farmd.host.linkioctl import carrier_of
 from farmd.model.nodes import Role
@@ -38,10 +38,7 @@ class ServiceWatch:
         """The interfaces that clients come by."""
         self._heard_ns = {0: now_ns}
         """By the place of the heartbeat network; the service network is the first."""
-        self._silence_ns = config.timing.lease_ns * 3 // 4
-        """If another host only steals this server's frames, the peers' broadcast frames have come by then."""
-        self._late_ns = config.timing.heartbeat_ns // 2
-        self._lively_ns = 2 * config.timing.heartbeat_ns
+        self._first_timing = config.timing
         self._ask = ask
         self._me, self._view = config.me.id, view
         self.host_serves = True
@@ -65,10 +62,17 @@ class ServiceWatch:
     def deaf(self) -> bool:
         """The last heartbeat came by another network, and its copy on the service network did not."""
         service_ns, *others_ns = (at_ns for _, at_ns in sorted(self._heard_ns.items()))
-        return bool(self.names) and any(at_ns - service_ns > self._late_ns for at_ns in others_ns)
+        return bool(self.names) and any(at_ns - service_ns > self._timing.heartbeat_ns // 2 for at_ns in others_ns)
+
+    @property
+    def _timing(self) -> Timing:
+        """The timing in force: a view may change it while the engine runs."""
+        return next((one for one in TIMINGS.values() if one.lease_ns == self._view().lease_ns), self._first_timing)
 
     def _silent(self, now_ns: int) -> bool:
         if len(self._view().members - {self._me}) < 2:  # Only members count: a server that is off tells nothing.
             return False
         service_ns, *others_ns = (at_ns for _, at_ns in sorted(self._heard_ns.items()))
-        return now_ns - service_ns > self._silence_ns and any(now_ns - at <= self._lively_ns for at in others_ns)
+        # If another host only steals this server's frames, the peers' broadcast frames have come within this time.
+        is_long = now_ns - service_ns > self._timing.lease_ns * 3 // 4
+        return is_long and any(now_ns - at_ns <= 2 * self._timing.heartbeat_ns for at_ns in others_ns)

@@ -115,7 +115,7 @@ class FailoverCheck:
         agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
 
     def _hear(self, message: Message) -> None:
-        if (is_unwritable := bool(message.get("is_unreachable"))) != bool(self._heard.get("is_unreachable")):
+        if (is_unwritable := bool(message.get(_UNWRITABLE))) != bool(self._heard.get(_UNWRITABLE)):
             self._agent.post(PeerUnwritable(is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
         self._answered = max(self._answered, int(message.get("answers", 0)))
