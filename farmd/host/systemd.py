@@ -146,7 +146,7 @@ async def programs(unit: str) -> list[str]:
 
 def _programs(text: str) -> list[str]:
     found = {path for pattern in _PATH.findall(text) for path in glob(_VARIABLE.sub("*", pattern))}
-    return sorted(path for path in found if Path(path).is_file() and os.access(path, os.X_OK))
+    return sorted(path for path in found if os.path.isfile(path) and os.access(path, os.X_OK))
 
 
 async def _last_words(invocation: str) -> str:

@@ -125,7 +125,14 @@ def settings_of(services: Sequence[str]) -> dict[str, str]:
         one for entry in entries() for one in entry.settings_files if any(_fits(entry, unit) for unit in services)
     }
     files = sorted(path for pattern in patterns for path in Path("/").glob(pattern.lstrip("/")))
-    return {str(path): hashlib.sha256(path.read_bytes()).hexdigest()[:16] for path in files if path.is_file()}
+    return {str(path): digest for path in files if (digest := _digest(path))}
+
+
+def _digest(path: Path) -> str:
+    try:
+        return hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else ""
+    except PermissionError:  # farmd may not read what only the database's user may, such as a file with a password.
+        return "unreadable"
 
 
 async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]) -> ModulePlan:

@@ -6,7 +6,9 @@ read PostgreSQL and its libraries from a busy disk takes longer than its recover
 from __future__ import annotations
 
 import asyncio
+import os
 import re
+import stat
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,17 +25,26 @@ async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> 
     """Until cancelled. What cannot be found or read is left out: the start reads it then."""
     while True:
         if is_standby():
-            with suppress(FarmError):  # To ask for the units each time keeps systemctl in memory, too.
+            with suppress(FarmError, OSError):  # To ask for the units each time keeps systemctl in memory, too.
                 await asyncio.to_thread(_read, await _files(services))
         await asyncio.sleep(_AGAIN_S if is_standby() else _LOOK_S)
 
 
 async def _files(services: Sequence[str]) -> set[str]:
-    """The programs of these units, and the libraries that they load."""
-    found = {program for unit in services for program in await systemd.programs(unit)}
+    """The programs of these units that are root's, and the libraries that they load."""
+    programs = [program for unit in services for program in await systemd.programs(unit)]
+    found = await asyncio.to_thread(lambda: {real for real in map(os.path.realpath, programs) if _is_roots(real)})
     for program in sorted(found):
         found |= set(_LIBRARY.findall((await command.run(["ldd", program], "Install libc-bin")).output))
     return found
+
+
+def _is_roots(path: str) -> bool:
+    """Whether only root can change or replace this file. `ldd` runs as root, and a program can make it run any code."""
+    with suppress(OSError):
+        stats = [one.lstat() for one in (Path(path), *Path(path).parents)]
+        return all(one.st_uid == 0 and not one.st_mode & (stat.S_IWGRP | stat.S_IWOTH) for one in stats)
+    return False
 
 
 def _read(files: Iterable[str]) -> None:
