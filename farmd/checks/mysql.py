@@ -13,7 +13,7 @@ _REFUSAL = 0xFF
 _TOO_MANY = 1040
 """It has many clients, which says nothing against it."""
 _STRANGER = 1130
-"""No account may log in from this address. For another server that is an answer as good as any."""
+"""No account may log in from this address. With `skip-name-resolve` that holds for its own server, too."""
 
 
 class MysqlCheck(DatabaseProbe):
@@ -26,6 +26,6 @@ class MysqlCheck(DatabaseProbe):
         greeting = await reader.readexactly(5)
         if greeting[4] == _REFUSAL:
             (code,) = struct.unpack("<H", await reader.readexactly(2))
-            if code != _TOO_MANY and not (self._from_afar and code == _STRANGER):
+            if code not in (_TOO_MANY, _STRANGER):
                 said = await reader.read(200)
                 raise CheckFailed(f"MySQL says: {said.decode(errors='replace')}")

@@ -6,13 +6,15 @@ from __future__ import annotations
 import asyncio
 import struct
 
-from farmd.checks.probe import CheckFailed
+from farmd.checks.probe import CheckFailed, ComingBack
 from farmd.checks.tcp import DatabaseProbe
 
 _LOGIN = b"user\0postgres\0database\0postgres\0application_name\0farmd\0\0"
 _PROTOCOL = 3 << 16
 _FINE = ("28", "3D", "53300")
 """How codes of refusals begin that say nothing against it: this login is not welcome, or it has many clients."""
+_RECOVERS = "57P03"
+"""It takes no clients yet, as while it repeats its log after one of its processes has crashed."""
 
 
 class PostgresqlCheck(DatabaseProbe):
@@ -35,4 +37,5 @@ class PostgresqlCheck(DatabaseProbe):
                 said = {part[:1]: part[1:].decode(errors="replace") for part in body.split(b"\0") if part}
                 if said.get(b"C", "").startswith(_FINE):
                     return
-                raise CheckFailed(f"PostgreSQL says: {said.get(b'M', 'nothing')}")
+                failure = ComingBack if said.get(b"C") == _RECOVERS else CheckFailed
+                raise failure(f"PostgreSQL says: {said.get(b'M', 'nothing')}")

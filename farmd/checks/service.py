@@ -3,8 +3,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from farmd.base.errors import FarmError
 from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.host import processes, systemd
+
+_ANSWER_S = 3.0
+"""How long a look waits for systemd while the main process lives. Shorter than the check's own timeout."""
 
 
 class ServiceCheck(ModuleProbe):
@@ -16,7 +22,14 @@ class ServiceCheck(ModuleProbe):
 
     async def look(self) -> str:
         """The main process, if the unit is active."""
-        unit = await systemd.show(self._unit)
+        lives = bool(self._pid and processes.find(self._pid))
+        try:
+            async with asyncio.timeout(_ANSWER_S if lives else None):
+                unit = await systemd.show(self._unit)
+        except (FarmError, TimeoutError):
+            if lives and processes.find(self._pid):  # systemd is being upgraded, say. That says nothing about the unit.
+                return f"{self._unit} runs as process {self._pid}"
+            raise
         self._pid = unit.main_pid
         changes = unit.active in ("activating", "deactivating") and unit.sub != "auto-restart"
         if changes or (unit.has_job and not unit.runs):

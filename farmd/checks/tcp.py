@@ -31,7 +31,7 @@ class TcpCheck(ModuleProbe):
 
 
 class DatabaseProbe(ModuleProbe):
-    """Connects to a database of this server, from the loopback address, which it knows as its own server."""
+    """Connects to a database of this server, from the loopback address, which a database does not lock out."""
 
     title = ""
     """What people call it."""

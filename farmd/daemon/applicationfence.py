@@ -17,7 +17,10 @@ from farmd.host import cgroups, systemd
 from farmd.modules.keeper import ModuleKeeper
 
 _LOOK_S = 1.0
-"""Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long."""
+"""Seconds between checks. A service gets a new control group at each start, and is unfenced for at most this long.
+
+The exception is the first start under this farmd: the group is looked up only when that start has ended.
+"""
 
 
 class ApplicationFence(Part):

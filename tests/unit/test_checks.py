@@ -17,9 +17,11 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from farmd.base.errors import KernelError
 from farmd.checks import looping
 from farmd.checks import watch as watching
 from farmd.checks.dns import DnsCheck, addresses
@@ -28,6 +30,7 @@ from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
 from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, LookPace, Steadiness
 from farmd.config.module import CheckKind, ModuleCheck
+from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.joining.certificates import make_authority, make_server
 from farmd.model.resources import ResourceState
@@ -157,13 +160,39 @@ def test_mysql(answer: bytes, expected: str) -> None:
     served(answer, test, greets=True)
 
 
-def test_a_mysql_that_knows_no_account_of_another_server_has_answered_it() -> None:
+def test_a_mysql_that_knows_no_account_at_the_callers_address_has_answered() -> None:
+    """With `skip-name-resolve` it says that of 127.0.0.1, too."""
+
     async def test(port: int) -> None:
         check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
         assert "takes clients" in await said(build(check, CheckContext(from_afar=True)))
-        assert "not allowed" in await said(build(check, CheckContext()))
+        assert "takes clients" in await said(build(check, CheckContext()))
 
     served(b"\x15\0\0\0\xff\x6a\x04Host is not allowed", test, greets=True)
+
+
+def test_a_postgresql_that_recovers_from_a_crash_gets_time() -> None:
+    async def test(port: int) -> None:
+        with pytest.raises(ComingBack):
+            await build(
+                ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql"), CheckContext()
+            ).look()
+
+    served(b"E\0\0\0\x12C57P03\0Mwait\0\0", test)
+
+
+def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Else `systemctl daemon-reexec` restarts a healthy database."""
+    check = build(ModuleCheck(CheckKind.SERVICE, "x", "db"), CheckContext())
+    silent = KernelError("systemd", "it does not answer", "Wait")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as main:
+        runs = Mock(main_pid=main.pid, active="active", has_job=False, runs=True)
+        monkeypatch.setattr(systemd, "show", AsyncMock(side_effect=[runs, silent, silent]))
+        assert [asyncio.run(said(check)) for _ in range(2)] == [f"db runs as process {main.pid}"] * 2
+    with pytest.raises(KernelError):
+        asyncio.run(said(check))
 
 
 def test_a_port_without_tls_is_no_https() -> None:
