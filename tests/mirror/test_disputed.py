@@ -89,17 +89,23 @@ def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
         equal(nodes, primary)
 
 
-def test_a_resync_mends_a_difference_that_only_the_disk_has() -> None:
-    with TwoNodes("dsd", disks={2: "128M"}) as nodes:
-        one, two = nodes.nodes
+@pytest.mark.parametrize("rots", ["secondary", "primary"])
+def test_a_resync_mends_a_difference_that_only_the_disk_has(rots: str) -> None:
+    number = 1 if rots == "primary" else 2
+    with TwoNodes("dsd", disks={number: "128M"}) as nodes:
+        bad, good = nodes.nodes if rots == "primary" else reversed(nodes.nodes)
         begin(nodes)
-        write(one.data / "table", right := os.urandom(4096))
-        with (nodes.base / "disk2").open("r+b") as disk:
+        write(nodes.one.data / "table", right := os.urandom(4096))
+        with (nodes.base / f"disk{number}").open("r+b") as disk:
             disk.seek(disk.read().index(right))
             disk.write(b"rotten")
-        assert (two.data / "table").read_bytes() == right, "the page cache must still have the good version"
-        one.ctl("verify", code=3)
-        one.ctl("resync", "--no-wait")
-        one.wait("rid of the finding", lambda status: status["in_sync"] and not status["trouble"])
-        one.ctl("verify")
-        equal(nodes, one)
+        assert (bad.data / "table").read_bytes() == right, "the page cache must still have the good version"
+        nodes.one.ctl("verify", code=3)
+        if rots == "primary":
+            bad.ctl("swap")
+            good.wait("halted", lambda status: status["role"] == "primary" and status["resync_halted"])
+        good.ctl("resync", "--no-wait")
+        good.wait("rid of the finding", lambda status: status["in_sync"] and not status["trouble"])
+        good.ctl("verify")
+        equal(nodes, good)
+        assert (bad.data / "table").read_bytes() == right

@@ -107,7 +107,7 @@ class SecondarySide:
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if receiving has stopped, and syncing the received data has failed."""
         self._is_read_from_disk = False
-        """A pass of this resync has read all of an untrusted copy past the page cache."""
+        """A pass of this resync has read all of the copy past the page cache."""
         peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
         peer.on_socket = self._on_socket
 
@@ -257,9 +257,9 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
         order["name"] = ", ".join(map(str, self._config.paths))
-        # The first pass reads all of an untrusted copy from the disk. Later passes may use the first pass's memo.
+        # The first pass reads all of a doubted copy from the disk. Later passes may use the first pass's memo.
         is_whole = changes and not message["only"]
-        order["from_disk"] = is_whole and self._journal.is_untrusted and not self._is_read_from_disk
+        order["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
         if order["from_disk"]:
             order["reads"] = Reads.CONTENTS
         if self._child is not None and self._child is self._replaced:
