@@ -88,7 +88,10 @@ class MirrorConfig:
     hold_s: float = 30.0
     """A primary steps down when neither the peer nor the arbiter has answered for this long. Suspended I/O fails."""
     freeze_s: float = 5.0
-    """The last round of a resync, or a verify's second comparison, freezes changes for this long at most."""
+    """The last round of a resync, or a verify's second comparison, freezes changes for this long at most.
+
+    A resync that compares everything begins with this limit, and doubles it for each new try.
+    """
     rate_bytes_s: int = 0
     """Limit for what resyncs send, in bytes per second; 0: none."""
     slowdown: float = 2.0

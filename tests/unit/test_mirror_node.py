@@ -709,6 +709,46 @@ def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze
     asyncio.run(story())
 
 
+def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_pass(*_: object, settled_ns: int, **__: object) -> object:
+        await asyncio.sleep(0 if settled_ns else 0.15)
+        return _COUNTERS, []
+
+    async def story() -> None:
+        resync = Resync(replace(CONFIG, freeze_s=0.05), None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
+        monkeypatch.setattr(resync, "run_pass", run_pass)
+        monkeypatch.setattr(resync, "attach_stream", AsyncMock())
+        for _ in range(2):  # The next resync begins with the short limit again.
+            for limit in ("0.05", "0.1"):
+                with pytest.raises(FarmError, match=f"longer than {limit} s"):
+                    await resync.run(AsyncMock(), 1)
+            await resync.run(AsyncMock(), 1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.root
+def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.mirror.node.child.DeadlockWatch.look", lambda _: 100)
+
+    async def story() -> None:
+        primary, child = _agent(tmp_path).primary, await ChildProcess.start()
+        monkeypatch.setattr(child, "do", AsyncMock())
+        primary._child, primary._mounted, child.deadlock_s = child, True, 60
+        try:
+            await primary.freeze()
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(child._reaped.wait(), 1.5)
+            await primary.thaw()
+            await asyncio.wait_for(child._reaped.wait(), 30)
+        finally:
+            await child.end()
+
+    asyncio.run(story())
+
+
 def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
     async def story() -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:

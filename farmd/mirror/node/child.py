@@ -41,6 +41,8 @@ class ChildProcess:
         self.on_event: Callable[[Message], None] = lambda _: None
         self.deadlock_s: float | None = None
         """Seconds of a deadlock after which the child is killed; None: it is not watched."""
+        self.is_frozen = False
+        """The agent has frozen changes. Threads then sleep on a lock until the thaw, and that is no deadlock."""
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
         self._waker = asyncio.create_task(self._keep_running())
@@ -134,7 +136,7 @@ class ChildProcess:
                 if is_stopped and for_s >= STOPPED_S:
                     _log.warning("a signal has stopped %s (process %d); the agent continues it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGCONT)
-                if self.deadlock_s is not None and watch.look() > self.deadlock_s:
+                if self.deadlock_s is not None and not self.is_frozen and watch.look() > self.deadlock_s:
                     _log.error("%s (process %d) is deadlocked; the agent kills it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGKILL)
 

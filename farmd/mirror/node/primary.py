@@ -62,8 +62,7 @@ class PrimarySide:
         self._tls = {"tls": files.keys.for_data_path(config.other)} if files.keys else {}
         self._take_child, self._post, self._peer = take_child, post, peer
         self._child: ChildProcess | None = None
-        self._mounted = False
-        self._unmounting = False
+        self._mounted = self._unmounting = False
         self._uncovered: set[str] = set()
         """Directories that were found uncovered. They stay in this set until the activity log says "everything"."""
         self._is_touched = False
@@ -290,9 +289,12 @@ class PrimarySide:
     async def freeze(self) -> None:
         """Freeze changes. None is under way on return."""
         await self._data_path().do("freeze")
+        self._data_path().is_frozen = True
 
     async def thaw(self) -> None:
         """Thaw changes."""
+        if self._child is not None:
+            self._child.is_frozen = False
         await self._do_if_mounted("thaw")
 
     async def await_acks(self) -> None:

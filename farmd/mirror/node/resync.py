@@ -35,7 +35,7 @@ from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
-from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
+from farmd.mirror.resync.frames import LogWrong
 
 _log = logging.getLogger(__name__)
 ANSWER_S = 30.0
@@ -108,6 +108,11 @@ class Resync:
         self.last_verify = LastVerify(config, peer, receiver_folder.parent)
         self.failures_for_room = 0
         """How many resyncs in a row have failed on a full disk, since the last order to resync."""
+        self._last_pass_s = config.freeze_s
+        """The time limit of the last pass. It doubles whenever it was too short, until a resync has ended.
+
+        That pass looks at every name, so no fixed limit is enough for every tree.
+        """
         self._target_progress: PassProgress | None = None
         peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
 
@@ -170,7 +175,7 @@ class Resync:
         except FarmError as error:
             self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
             raise
-        self.failures_for_room = 0
+        self.failures_for_room, self._last_pass_s = 0, self.config.freeze_s
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
@@ -225,12 +230,14 @@ class Resync:
 
     async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
         try:
-            async with asyncio.timeout(self.config.freeze_s):
+            async with asyncio.timeout(self._last_pass_s):
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
-            cause = f"its last pass took longer than {self.config.freeze_s:g} s, for which changes may be frozen"
-            room = f"Also see that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
-            raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}. {room}") from error
+            cause = f"its last pass took longer than {self._last_pass_s:g} s, for which changes may be frozen"
+            self._last_pass_s *= 2
+            again = f"It is tried again, and may then freeze changes for {self._last_pass_s:g} s"
+            room = f"See that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
+            raise TimedOut("resync", cause, f"{again}. {room}") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
             why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
