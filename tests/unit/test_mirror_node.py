@@ -749,6 +749,27 @@ def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: 
     asyncio.run(story())
 
 
+def test_only_the_first_mount_takes_everything_for_the_mark_of_unsynced_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sync after a promotion fails. The data path writes a real "everything", and the next mount must keep that."""
+
+    async def story() -> None:
+        agent, child = _agent(tmp_path), AsyncMock()
+        monkeypatch.setattr(agent.primary, "_take_child", AsyncMock(return_value=child))
+        monkeypatch.setattr(agent.journal, "sync", sync := Mock(side_effect=OSError(errno.EIO, "failed")))
+        agent.journal.clear()
+        agent.journal.mark_unsynced_data()
+        for is_temporary in (True, False):
+            await agent._mount()
+            assert child.do.call_args.kwargs["log"]["logs_unsynced"] == is_temporary
+            await agent._tasks.wait()
+            await agent.primary.mark_everything()
+        sync.assert_called_once()
+
+    asyncio.run(story())
+
+
 def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
     async def story() -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:

@@ -264,7 +264,7 @@ class Agent:
     # ---- the copy ----
 
     async def _mount(self) -> None:
-        self._mount_error = None
+        self._mount_error, must_sync = None, self.journal.has_unsynced_data
         try:
             await self.primary.mount()
         except FarmError as error:
@@ -273,7 +273,7 @@ class Agent:
             return
         self.is_mounting = False
         self.journal.forget_bypass()
-        if self.journal.has_unsynced_data:
+        if must_sync:
             self._tasks.start(self._sync_received())
 
     async def _warn_of_cut_off(self) -> None:

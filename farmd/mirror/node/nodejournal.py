@@ -47,7 +47,10 @@ class NodeJournal:
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
         self.has_unsynced_data = False
-        """The journal says "everything" only because this node has not synced what it received as secondary."""
+        """The journal says "everything" only because this node has not synced what it received as secondary.
+
+        The next mount hands this knowledge to the data path, and clears it.
+        """
         self._opened, self._file_systems = ExitStack(), list[int]()
         self._syncing = threading.Lock()
         """One thread syncs at a time. Linux reports a failure only once, so the next thread must find the flag set."""

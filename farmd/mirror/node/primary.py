@@ -119,6 +119,7 @@ class PrimarySide:
             directories.clear(self._config, self._folder)  # it may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
+        journal.has_unsynced_data = False  # From now on the data path may write a real "everything".
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
@@ -306,7 +307,6 @@ class PrimarySide:
 
     async def received_is_synced(self) -> None:
         """What this node received before its promotion is on its disk now: the activity log need not cover it."""
-        self._journal.has_unsynced_data = False
         await self._do_if_mounted("log", received_is_synced=True)
 
     async def mark_everything(self) -> None:
