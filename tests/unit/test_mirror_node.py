@@ -34,7 +34,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.agentfiles import AgentFiles
 from farmd.mirror.node.arbiters import Arbiter
 from farmd.mirror.node.calls import AgentCalls
-from farmd.mirror.node.child import ChildProcess
+from farmd.mirror.node.child import ChildProcess, SpareChild
 from farmd.mirror.node.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.node.resync import Resync, RunningWork, SourceUnreadable, TooManyFindings
@@ -766,6 +766,22 @@ def test_only_the_first_mount_takes_everything_for_the_mark_of_unsynced_data(
             await agent._tasks.wait()
             await agent.primary.mark_everything()
         sync.assert_called_once()
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("error", [OSError(errno.ENOMEM, "no memory"), RuntimeError("can't start new thread")])
+def test_a_spare_child_that_failed_to_start_is_replaced(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    child = Mock(is_gone=False)
+    monkeypatch.setattr(ChildProcess, "start", AsyncMock(side_effect=[error, child, error, error, error]))
+
+    async def story() -> None:
+        spare = SpareChild()
+        spare.prepare()
+        assert await spare.take() is child
+        with pytest.raises(KernelError, match="it cannot be started"):
+            await spare.take()
+        await spare.end()
 
     asyncio.run(story())
 

@@ -27,6 +27,7 @@ END_S = 5.0
 STOPPED_S = 10
 """The agent continues a stopped child (SIGSTOP) after this long. Less than ANSWER_S, so that no order fails."""
 _NAME = "the mirror's child process"
+_START_ERRORS = (OSError, RuntimeError, KernelError)
 _log = logging.getLogger(__name__)
 
 
@@ -186,17 +187,21 @@ class SpareChild:
         self._next = asyncio.create_task(ChildProcess.start(*self._inherited))
 
     async def take(self) -> ChildProcess:
-        """Return the spare child. Start the next spare child, even if this child failed to start."""
+        """Return the spare child, or a new one if there is none. Start the next spare child. Raises KernelError."""
         try:
-            child = await self._next
-            if child.is_gone:  # The kernel or a person has killed it.
-                await child.end()
-                child = await ChildProcess.start(*self._inherited)
-            return child
+            with contextlib.suppress(*_START_ERRORS):  # The cause may have passed long ago.
+                child = await self._next
+                if not child.is_gone:
+                    return child
+                await child.end()  # The kernel or a person has killed it.
+            return await ChildProcess.start(*self._inherited)
+        except (OSError, RuntimeError) as error:
+            step = "See whether this server lacks memory, processes or descriptors"
+            raise KernelError(_NAME, f"it cannot be started ({reason(error)})", step) from error
         finally:
             self.prepare()
 
     async def end(self) -> None:
         """End the spare child, if it could be started."""
-        with contextlib.suppress(OSError, RuntimeError, KernelError):
+        with contextlib.suppress(*_START_ERRORS):
             await (await self._next).end()
