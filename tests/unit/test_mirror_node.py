@@ -27,7 +27,7 @@ from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.mirror.activitylog import journalfile
 from farmd.mirror.connection.control import KIND, Control
-from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import status as nodestatus
 from farmd.mirror.node.addresses import AddressWatch
 from farmd.mirror.node.agent import Agent
@@ -784,6 +784,18 @@ def test_a_spare_child_that_failed_to_start_is_replaced(monkeypatch: pytest.Monk
         await spare.end()
 
     asyncio.run(story())
+
+
+def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
+    async def story(port: int) -> None:
+        peer = MirrorPeer(replace(CONFIG, peer=f"127.0.0.1:{port}"), None, print)
+        with await peer.call(ConnectionKind.LOG_RESYNC, 1) as sock:
+            assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
+            for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
+                assert sock.getsockopt(socket.IPPROTO_TCP, option) == CONFIG.peer_timeout_s
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        asyncio.run(story(listener.getsockname()[1]))
 
 
 def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 import socket
 import ssl
 import struct
@@ -35,6 +36,8 @@ _GREETING = struct.Struct("<8sBB6x16sQ")
 _MAGIC = b"FARMMIR1"
 GREETING_S = 5.0
 """Connecting, the greeting and the TLS handshake may each take this many seconds."""
+_LONGEST_IDLE_S = 32767
+"""Linux refuses a longer time between two probes."""
 _BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
 _log = logging.getLogger(__name__)
 
@@ -165,6 +168,7 @@ class MirrorPeer:
             async with asyncio.timeout(GREETING_S):
                 await loop.sock_connect(sock, (host, port))
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                _keep_alive(sock, self.config.peer_timeout_s)
                 await loop.sock_sendall(sock, _GREETING.pack(_MAGIC, kind, self.config.node, self._mirror, token))
         except (OSError, TimeoutError) as error:
             sock.close()
@@ -265,3 +269,13 @@ class MirrorPeer:
                 transport.abort()  # Else asyncio keeps the transport registered under its descriptor's number.
                 raise
         return Control(reader, asyncio.StreamWriter(transport, protocol, reader, loop), self.config.peer_timeout_s)
+
+
+def _keep_alive(sock: socket.socket, every_s: float) -> None:
+    """Let the kernel probe an idle connection, and end it when the probes get no answer.
+
+    A resync waits for the peer's disk without a time limit. It would wait for ever if a firewall forgot its connection.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
+        sock.setsockopt(socket.IPPROTO_TCP, option, min(math.ceil(every_s), _LONGEST_IDLE_S))
