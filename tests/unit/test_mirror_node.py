@@ -798,6 +798,20 @@ def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
         asyncio.run(story(listener.getsockname()[1]))
 
 
+def test_a_secondary_goes_on_watching_its_covers_after_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = Mock(side_effect=[OSError(errno.EMFILE, "too many"), asyncio.CancelledError()])
+    monkeypatch.setattr("farmd.mirror.datapath.covers.renew_writable_covers", looks)
+    monkeypatch.setattr("farmd.mirror.node.agent._RETRY_S", 0)
+
+    async def story() -> None:
+        with pytest.raises(asyncio.CancelledError):
+            await _agent(tmp_path)._watch_directories()
+
+    asyncio.run(story())
+
+
 def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
     async def story() -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:

@@ -286,7 +286,7 @@ class Agent:
         while True:
             await asyncio.sleep(_RETRY_S)
             if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
-                with contextlib.suppress(FarmError):
+                with contextlib.suppress(FarmError, OSError):
                     for path in covers.renew_writable_covers(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
                         self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
