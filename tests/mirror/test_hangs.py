@@ -80,7 +80,7 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
         waiting.result(60)
         assert one.data_path_pid() == data_path
         equal(nodes, one)
-        assert "hangs" not in one.status()["trouble"]
+        one.wait("rid of it", lambda status: "hangs" not in status["trouble"])  # The agent looks once a second.
 
 
 def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() -> None:
