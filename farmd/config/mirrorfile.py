@@ -90,7 +90,7 @@ class MirrorConfig:
     freeze_s: float = 5.0
     """The last round of a resync, or a verify's second comparison, freezes changes for this long at most.
 
-    A resync that compares everything begins with this limit, and doubles it for each new try.
+    A resync that compares everything begins with this limit, and doubles it for each new try, three times at most.
     """
     rate_bytes_s: int = 0
     """Limit for what resyncs send, in bytes per second; 0: none."""

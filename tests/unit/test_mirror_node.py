@@ -725,6 +725,10 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
                 with pytest.raises(FarmError, match=f"longer than {limit} s"):
                     await resync.run(AsyncMock(), 1)
             await resync.run(AsyncMock(), 1)
+        monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
+        for limit in ("0.1", "0.2", "0.4", "0.4"):
+            with pytest.raises(FarmError, match=f"may then freeze changes for {limit} s"):
+                await resync._last_pass(AsyncMock(), MagicMock(), 1)
 
     asyncio.run(story())
 

@@ -35,9 +35,11 @@ from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
 
 _log = logging.getLogger(__name__)
+_MOST_FREEZES = 8
+"""The last pass gets at most so many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
 ANSWER_S = 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
@@ -234,8 +236,9 @@ class Resync:
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
             cause = f"its last pass took longer than {self._last_pass_s:g} s, for which changes may be frozen"
-            self._last_pass_s *= 2
+            self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZES * self.config.freeze_s)
             again = f"It is tried again, and may then freeze changes for {self._last_pass_s:g} s"
+            again += f". If it never ends, {WRITE_LESS}"
             room = f"See that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
             raise TimedOut("resync", cause, f"{again}. {room}") from error
         if bad := disk_errors(found):

@@ -37,7 +37,7 @@ WRITE_LESS = (
     "let programs write less for a while. For a mirror without a module you can also raise freeze_s in the primary's "
     "mirror.toml; that counts after `stop`, `start` and `promote` there"
 )
-"""What helps if the last round of a resync from the log, or a verify's second comparison, takes too long."""
+"""What helps if work takes too long while changes are frozen."""
 
 
 class Op(IntEnum):
