@@ -16,9 +16,11 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count, takewhile
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -28,7 +30,8 @@ from farmd.base.handles import scoped
 from farmd.base.lineformat import opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.node import trial
-from farmd.mirror.node.clone import ImageClone
+from farmd.mirror.node.clone import DirectoryClone, ImageClone
+from farmd.mirror.node.sandbox import Sandbox
 from farmd.modules.catalogue import trial_script
 from tests.mirror.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 from tests.mirror.power import Disk
@@ -114,7 +117,7 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         process = want(nodes.two, "#!/bin/sh\nexec sleep 600\n")
         place = nodes.two.home / ".data.farmd-trial"
         end = time.monotonic() + DEADLINE_S
-        while not (place / "a").exists():
+        while not (place / "clone/a").exists():
             assert time.monotonic() < end
             time.sleep(0.01)
         process.send_signal(signal.SIGKILL)
@@ -128,6 +131,55 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
 
         # A primary is not tried.
         assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["between two rounds", "before the sandbox starts"])
+@pytest.mark.parametrize(
+    "attack",
+    [
+        "cd .data.farmd-trial && ln -sfn $HOME/roots/file $(find . -name file)",
+        "mv .data.farmd-trial away; mkdir -p .data.farmd-trial/clone; cd .data.farmd-trial;"
+        "ln -s $HOME/roots/file .; ln -s $HOME/roots/file clone",
+        "mv .data.farmd-trial away; mkdir .data.farmd-trial; ln -s $HOME/roots .data.farmd-trial/clone",
+    ],
+    ids=["a file", "the folder", "the clone"],
+)
+def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
+    attack: str, is_late: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That user also owns the folder above the directory, as PostgreSQL's user does on Debian."""
+
+    def act() -> None:
+        subprocess.run(["sh", "-c", attack], cwd=data.parent, user="nobody", env={"HOME": name}, check=False)
+
+    async def two_rounds(_: Path, clones: list[DirectoryClone]) -> int:
+        clones[0].copy_changes()
+        if not is_late:
+            act()
+        (data / "file").write_text("the user's")
+        clones[0].copy_changes()
+        return 0
+
+    def sandbox(*arguments: Any) -> Sandbox:
+        if is_late:
+            act()
+        return Sandbox(*arguments)
+
+    with TemporaryDirectory() as name:
+        top, data, roots = Path(name), Path(name, "home/data"), Path(name, "roots/file")
+        top.chmod(0o755)
+        for file in (data / "file", roots):
+            file.parent.mkdir(parents=True)
+            file.write_text("untouched")
+        subprocess.run(["chown", "-R", "nobody", data.parent], check=True)
+        monkeypatch.setattr(trial, "_clone_one_moment", two_rounds)
+        monkeypatch.setattr(trial, "Sandbox", sandbox)
+        monkeypatch.setattr(trial, "backing", lambda *_: data)
+        config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
+        with suppress(FarmError, OSError):
+            trial._try(top, config, {"script": "#!/bin/sh\necho trial >file\n", "environment": {}, "within_s": 60})
+
+        assert roots.read_text() == "untouched"
 
 
 @pytest.mark.parametrize("disk", [Disk, Xfs])

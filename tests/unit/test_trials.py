@@ -288,3 +288,32 @@ def test_a_clone_keeps_the_files_that_moved_into_a_new_folder_of_the_same_name(
     clone.copy_changes()
 
     assert contents(place) == contents(source)
+
+
+def test_a_clone_of_a_sparse_file_takes_the_room_that_was_estimated_and_reads_no_holes(tmp_path: Path) -> None:
+    (tmp_path / "source").mkdir()
+    with (tmp_path / "source/file").open("wb", buffering=0) as file:
+        for number in range(20):
+            os.pwrite(file.fileno(), b"x", number << 20)
+        clone = DirectoryClone(tmp_path / "source", tmp_path / "place")
+        clone.shares = False
+        clone.copy_changes()
+        assert (clone.place / "file").stat().st_blocks <= 2 * os.fstat(file.fileno()).st_blocks
+
+        file.truncate(1)
+        file.truncate(1 << 43)
+        clone.copy_changes()
+    with (clone.place / "file").open("rb") as cloned:
+        assert [os.pread(cloned.fileno(), 2, at) for at in (0, 1 << 20, (1 << 43) - 1)] == [b"x\0", b"\0\0", b"\0"]
+
+
+def test_a_cloned_file_has_its_time_and_extended_attributes(tmp_path: Path) -> None:
+    file = tmp_path / "source/file"
+    file.parent.mkdir()
+    file.write_text("rows")
+    os.setxattr(file, "user.a", b"b")
+    os.utime(file, (5, 5))
+    clone = DirectoryClone(file.parent, tmp_path / "place")
+    clone.copy_changes()
+
+    assert ((clone.place / "file").stat().st_mtime, os.getxattr(clone.place / "file", "user.a")) == (5, b"b")

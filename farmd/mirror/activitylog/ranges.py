@@ -13,11 +13,13 @@ Range = tuple[int, int]
 """Offset and length in bytes."""
 
 
-def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[list[Range], list[Range]]]:
+def layout(
+    file: int, ranges: list[Range], limit_bytes: int, block_bytes: int = BLOCK_BYTES
+) -> Iterator[tuple[list[Range], list[Range]]]:
     """Split `ranges` of an open file into groups of (ranges with data, holes). Yields at least one group.
 
-    A group has at most `limit_bytes` of data, and holes of any length: a file may be one hole of 16 TiB. Raises
-    OSError.
+    A group has at most `limit_bytes` of data, and holes of any length: a file may be one hole of 16 TiB. Data is
+    rounded out to blocks of `block_bytes`. Raises OSError.
     """
     data: list[Range] = []
     holes: list[Range] = []
@@ -25,7 +27,7 @@ def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[l
     for offset, length in ranges:
         end = offset + length
         while offset < end:
-            start, stop = _next_data(file, offset, end)
+            start, stop = _next_data(file, offset, end, block_bytes)
             if start > offset:
                 holes.append((offset, start - offset))
             offset = min(stop, start + room)
@@ -39,7 +41,7 @@ def layout(file: int, ranges: list[Range], limit_bytes: int) -> Iterator[tuple[l
         yield data, holes
 
 
-def _next_data(file: int, offset: int, end: int) -> tuple[int, int]:
+def _next_data(file: int, offset: int, end: int, block_bytes: int) -> tuple[int, int]:
     """Start and end of the next data between `offset` and `end`, rounded out to blocks; (end, end) if there is none."""
     try:
         start = os.lseek(file, offset, os.SEEK_DATA)
@@ -48,8 +50,8 @@ def _next_data(file: int, offset: int, end: int) -> tuple[int, int]:
         if error.errno != errno.ENXIO:  # ENXIO: only a hole follows, or the file has become shorter
             raise
         return end, end
-    first, last = start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
-    return min(max(first * BLOCK_BYTES, offset), end), min(last * BLOCK_BYTES, end)
+    first, last = start // block_bytes, -(-stop // block_bytes)
+    return min(max(first * block_bytes, offset), end), min(last * block_bytes, end)
 
 
 def runs(numbers: Iterable[int]) -> list[tuple[int, int]]:

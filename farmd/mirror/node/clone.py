@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clones a directory while it is being written. Each round copies what has changed since the previous round.
 
-The last round has to run while nothing changes. Then the clone is what the directory is at that moment. Users may put
-a symlink in the place of any name meanwhile, so the source is opened only through `beneath`.
+The last round has to run while nothing changes. Then the clone has the directory's folders, files and symlinks as they
+are at that moment. It does not keep the times of folders, and each name of a hard-linked file is a file of its own.
+
+Users may put a symlink in the place of any name meanwhile, so the source is opened only through `beneath`. The clone is
+written by path, and its folders belong to users. So it must lie in a `private_folder`.
 """
 
 from __future__ import annotations
@@ -14,23 +17,39 @@ import stat
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import Refused
-from farmd.base.handles import OpenFd, scoped
+from farmd.base.handles import OpenFd, scoped, through
 from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.mirror.activitylog.ranges import layout
 from farmd.mirror.datapath.beneath import UnlessGone, open_below, open_regular, remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
-from farmd.mirror.resync.attributes import give_owner_and_mode
+from farmd.mirror.resync import attributes
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000
 """File times are coarse: for this long after a change, a file may change again and keep the same ctime."""
 _RESERVE = 0.05
 """This part of a file system stays free: the mirror has to go on writing there."""
+
+
+@contextmanager
+def private_folder(path: Path) -> Iterator[Path]:
+    """Make a folder that no other user can enter. Raises OSError.
+
+    Gives a path that leads there even if the owner of the folder above renames it. Only this process can use that path.
+    """
+    path.mkdir(mode=0o700)
+    with scoped(os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)) as fd:
+        about = os.fstat(fd)
+        if about.st_uid != os.geteuid() or about.st_mode & 0o077:
+            raise OSError(errno.ESTALE, "somebody has replaced this folder", str(path))
+        yield Path(through(fd))
 
 
 class DirectoryClone:
@@ -112,7 +131,19 @@ class DirectoryClone:
             with source as old:
                 _copy_contents(old, target, shares=self.shares)
         with scoped(os.open(target, os.O_PATH | os.O_NOFOLLOW)) as fd:
-            give_owner_and_mode(fd, about)
+            attributes.give_owner_and_mode(fd, about)
+            self._copy_attributes(path, about, fd)
+
+    def _copy_attributes(self, path: str, about: os.stat_result, new: int) -> None:
+        """Copy the modification time and the extended attributes, if the clone's file system supports those."""
+        above, name = os.path.split(path)
+        with (
+            UnlessGone(errno.EXDEV, errno.EOPNOTSUPP),
+            self._folder(above) as folder,
+            scoped(os.open(name or ".", os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)) as old,
+        ):
+            if os.path.samestat(os.fstat(old), about):
+                attributes.apply(new, attributes.read(old, about))
 
 
 class ImageClone(DirectoryClone):
@@ -127,28 +158,14 @@ class ImageClone(DirectoryClone):
         """One round. Raises OSError."""
         target, pieces, self.written = self.place / IMAGE_FILE, sorted(self.written), set()
         with self._folder("") as folder, scoped(open_regular(folder, os.fsencode(IMAGE_FILE), os.O_RDONLY)) as old:
-            if self.shares:
-                _copy_contents(old, target, shares=True)
+            if self.shares or not target.exists():
+                _copy_contents(old, target, shares=self.shares)
                 return
-            is_new, size = not target.exists(), os.fstat(old).st_size
-            with scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
+            size = os.fstat(old).st_size
+            with scoped(os.open(target, os.O_RDWR)) as new:
                 os.ftruncate(new, size)
                 changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
-                _copy_pieces(old, new, _pieces_with_data(old) if is_new else changed)
-
-
-def _pieces_with_data(fd: int) -> Iterator[int]:
-    """The offset of each piece that holds data."""
-    at = 0
-    while True:
-        try:
-            at = os.lseek(fd, at, os.SEEK_DATA) // PIECE_BYTES * PIECE_BYTES
-        except OSError as error:
-            if error.errno == errno.ENXIO:
-                return
-            raise
-        yield at
-        at += PIECE_BYTES
+                _copy_pieces(old, new, changed)
 
 
 def _copy_pieces(old: int, new: int, places: Iterable[int]) -> None:
@@ -167,17 +184,17 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
     """Raises Refused if a disk has no room for all clones on it together."""
     needed = Counter[int]()
     for clone in clones:
-        device = clone.place.stat().st_dev
+        device, above = clone.place.stat().st_dev, clone.place.resolve().parents[1]  # Above the private folder.
         needed[device] += clone.needs_bytes
         disk = os.statvfs(clone.place)
         room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
         if room < 0:  # Also a clone that shares blocks needs room for what the trial writes.
-            raise Refused(str(clone.place.parent), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
+            raise Refused(str(above), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"a second copy needs {size:.1f} GB beside it, and {room / 1e9:.1f} GB can be used"
             step = "Make room, or keep the directory and the folder above it on one XFS or Btrfs: no room is needed"
-            raise Refused(str(clone.place.parent), cause, step)
+            raise Refused(str(above), cause, step)
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:
@@ -188,7 +205,7 @@ def _is_one_file_system(source: Path, place: Path) -> bool:
 
 
 def _copy_contents(old: int, target: Path, *, shares: bool) -> None:
-    """With `shares`, share the blocks of `old`. Otherwise write only blocks that differ, so that holes stay holes."""
+    """With `shares`, share the blocks of `old`. Otherwise write only what differs, and skip the holes of both files."""
     with open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
         if shares:
             new.truncate(0)  # FICLONE does not shorten its target.
@@ -196,9 +213,10 @@ def _copy_contents(old: int, target: Path, *, shares: bool) -> None:
                 btrfs.set_nocow(new.fileno(), btrfs.has_nocow(old))
             fcntl.ioctl(new, FICLONE, old)
             return
-        size, at = os.fstat(old).st_size, 0
+        size, fd = os.fstat(old).st_size, new.fileno()
         new.truncate(size)
-        while data := os.pread(old, _BLOCK_BYTES, at):
-            if data != os.pread(new.fileno(), len(data), at):
-                os.pwrite(new.fileno(), data, at)
-            at += len(data)
+        for filled, holes in layout(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
+            emptied = [each for ranges, _ in layout(fd, holes, _BLOCK_BYTES, block_bytes=1) for each in ranges]
+            for at, length in filled + emptied:
+                if (data := os.pread(old, length, at)) != os.pread(fd, length, at):
+                    write_all(fd, data, at)

@@ -11,6 +11,7 @@ The script writes to standard error.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -41,6 +42,9 @@ _SIOCSIFFLAGS, _UP = 0x8914, 1
 _TIMED_OUT = 124
 """The exit status of a script that ran too long, as with timeout(1)."""
 
+Place = tuple[str, int, int]
+"""A path, and the device and inode number of what it must lead to. A user may rename a folder on that path."""
+
 
 @dataclass(frozen=True, slots=True)
 class Sandbox:
@@ -50,7 +54,7 @@ class Sandbox:
     """A whole program, with its first line `#!...`. It runs in the first directory, as that directory's owner."""
     environment: Mapping[str, str]
     within_s: float
-    clones: Mapping[str, str]
+    clones: Mapping[str, Place]
     """By replicated directory, where its clone is: a folder, or the loop device of an image."""
 
 
@@ -77,7 +81,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
 
 def _set_up_mounts_and_loopback(sandbox: Sandbox) -> None:
     library()  # Load it now: it may lie in a folder that is about to be hidden.
-    clones = {Path(path): os.open(clone, os.O_PATH) for path, clone in sandbox.clones.items()}
+    clones = {Path(path): _open(*place) for path, place in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
     for folder in map(Path, _EMPTY):
         if folder.is_dir() and not folder.is_symlink():
@@ -85,13 +89,22 @@ def _set_up_mounts_and_loopback(sandbox: Sandbox) -> None:
     for path, clone in clones.items():
         path.mkdir(parents=True, exist_ok=True)
         if stat.S_ISBLK(os.fstat(clone).st_mode):
-            mount_device(sandbox.clones[str(path)], path)
+            mount_device(sandbox.clones[str(path)][0], path)
         else:
             bind(Path(f"/proc/self/fd/{clone}"), path)
             remount(path, read_only=False)
         os.close(clone)
     with socket.socket() as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _UP))
+
+
+def _open(path: str, device: int, inode: int) -> int:
+    """Open a `Place`. Raises OSError."""
+    fd = os.open(path, os.O_PATH)
+    about = os.fstat(fd)
+    if (about.st_dev, about.st_ino) != (device, inode):
+        raise OSError(errno.ESTALE, "somebody has replaced the clone", path)
+    return fd
 
 
 def _empty(folder: Path) -> None:

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from farmd.base.durable import replace_file
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused, reason_and_file
-from farmd.base.handles import scoped
+from farmd.base.handles import scoped, through
 from farmd.base.line import Line
 from farmd.base.lineformat import Message, answer_line, opened, request_line
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
@@ -34,8 +34,8 @@ from farmd.mirror.datapath.copystate import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
-from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
-from farmd.mirror.node.sandbox import Sandbox
+from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room, private_folder
+from farmd.mirror.node.sandbox import Place, Sandbox
 
 _CLONE = "trial"
 _MOST_CHARACTERS = 300
@@ -82,15 +82,18 @@ def main() -> None:
 
 
 def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
-    clones = [
-        (ImageClone if each.image_bytes else DirectoryClone)(backing(folder, each), beside(each, _CLONE))
-        for each in config.directories
-    ]
-    check_room(clones)
-    paused_ms = asyncio.run(_clone_one_moment(folder, clones))
     log = folder / "trial.log"
-    with log.open("wb") as output, ExitStack() as devices:
-        places = {each.path: _place_of(one, devices) for each, one in zip(config.directories, clones, strict=True)}
+    with ExitStack() as held:
+        clones = [
+            (ImageClone if each.image_bytes else DirectoryClone)(
+                backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / "clone"
+            )
+            for each in config.directories
+        ]
+        check_room(clones)
+        paused_ms = asyncio.run(_clone_one_moment(folder, clones))
+        output = held.enter_context(log.open("wb"))
+        places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
         sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places)
         request = request_line("run", 1, {"sandbox": asdict(sandbox)})
         ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
@@ -102,12 +105,14 @@ def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
     return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "paused_ms": paused_ms}
 
 
-def _place_of(clone: DirectoryClone, devices: ExitStack) -> str:
+def _place_of(clone: DirectoryClone, devices: ExitStack) -> Place:
     """What the sandbox mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
-    if not isinstance(clone, ImageClone):
-        return str(clone.place)
-    with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:
-        return os.readlink(f"/proc/self/fd/{devices.enter_context(scoped(loop_on(file)))}")
+    path = clone.place
+    if isinstance(clone, ImageClone):
+        with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:
+            path = Path(through(devices.enter_context(scoped(loop_on(file)))))
+    about = path.stat()
+    return str(path.resolve()), about.st_dev, about.st_ino
 
 
 class _WrittenPieces:
