@@ -53,7 +53,7 @@ static bool is_full(int error)
 }
 
 // Waits up to 200 ms. True: the primary has closed the connection, or this process is to end.
-static bool is_over(const struct receiver *receiver)
+static bool is_over(struct receiver *receiver)
 {
 	struct pollfd waiting[2] = {{.fd = receiver->transport.fd, .events = POLLRDHUP},
 				    {.fd = receiver->config->stop_fd, .events = POLLIN}};
@@ -117,6 +117,8 @@ static int apply_all(struct receiver *receiver, struct intake *intake)
 		if (error)
 			return error;
 		intake->start += sizeof(frame) + frame.size;
+		if (frame.op == WIRE_SYNC)
+			wait_pausable(receiver, sync_if_behind);
 	}
 	if ((intake->ack_wanted || intake->unacked >= ACK_EVERY) && acknowledge(receiver, intake))
 		return receiver_fail(receiver, ECONNRESET, "the connection to the primary broke");

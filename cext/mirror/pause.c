@@ -51,7 +51,7 @@ int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver 
 	return apply(receiver, &receiver->intake);
 }
 
-bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct receiver *))
+bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *))
 {
 	bool result;
 
@@ -67,7 +67,7 @@ void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
 	// The thread that reads the stream (threads.c) holds `applying` while it applies frames. It lets the lock go
-	// when it has applied them, or while it waits for room on the disk. So taking the lock waits for that.
+	// when it has applied them, or while it waits for the disk. So taking the lock waits for that.
 	if (ms) {
 		HOLD_LOCK(&applying);
 	}

@@ -17,6 +17,7 @@
 
 #define FID_BUCKETS  65536
 #define HELPERS	     2
+#define MOST_SYNCS   64		 // in the queue; with more, the reader does one before it reads on
 #define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
 #define OPEN_FILES   65536	 // at most, and at most half of the process's limit; for O_TMPFILE see fid_add()
 
@@ -32,7 +33,7 @@ struct bound_inode { // an inode that the primary may name by its number `fid`
 
 struct sync_job { // an fsync that must be done
 	struct sync_job *next;
-	uint64_t seq;
+	uint64_t seq, fid;
 	int fd;
 	int op;
 	bool data_only;
@@ -96,10 +97,12 @@ void distrust_copy(const struct receiver *receiver);
 // Call this before each change to the copy. The first call empties the file "before" durably: the record in it no
 // longer describes the copy (`CopySnapshot.before`). 0 or -errno.
 int note_change(struct receiver *receiver);
-// Queues an fsync that came in the stream. Takes `fd` over.
+// Queues an fsync that came in the stream, unless nobody waits for it and a queued one covers it. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);
 struct sync_job *sync_next(struct receiver *receiver); // threads_lock held; the queue must not be empty
 void sync_finish(struct receiver *receiver, struct sync_job *job);
+// Does the oldest fsync if the queue is too long. Returns whether it did.
+bool sync_if_behind(struct receiver *receiver);
 
 // apply.c: 0 or -errno
 int apply_frame(struct receiver *receiver, const struct frame *frame, const char *payload);
@@ -113,7 +116,7 @@ bool receiver_take_in(struct receiver *receiver);
 // Waits until no pause lasts, then calls `apply` and returns its result. Frames may be applied only inside `apply`.
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
 // Calls `wait` from inside `apply`, and lets a pause begin meanwhile. Returns its result when that pause is over.
-bool wait_pausable(const struct receiver *receiver, bool (*wait)(const struct receiver *));
+bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *));
 // To be called after a file's contents have changed.
 void note_written(uint64_t offset, uint64_t length);
 

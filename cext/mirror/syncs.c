@@ -56,16 +56,32 @@ void sync_finish(struct receiver *receiver, struct sync_job *job)
 	free(job);
 }
 
+// Whether a queued fsync does all that `frame` asks for. That fsync has not begun, so it covers all writes until now.
+static bool is_queued(struct receiver *receiver, const struct frame *frame)
+{
+	HOLD_LOCK(&receiver->threads_lock);
+	for (const struct sync_job *job = receiver->jobs; job; job = job->next)
+		if (job->fid == frame->fid && job->op == frame->op &&
+		    (!job->data_only || frame->flags & WIRE_DATA_ONLY))
+			return true;
+	return false;
+}
+
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd)
 {
-	struct sync_job *job = fd < 0 ? NULL : calloc(1, sizeof(*job));
+	struct sync_job *job;
 
+	if (fd >= 0 && !(frame->flags & WIRE_WANT_ACK) && is_queued(receiver, frame)) {
+		close(fd);
+		return 0;
+	}
+	job = fd < 0 ? NULL : calloc(1, sizeof(*job));
 	if (!job) {
 		if (fd >= 0)
 			close(fd);
 		return fd < 0 ? fd : -ENOMEM;
 	}
-	*job = (struct sync_job){.seq = frame->seq, .fd = fd, .op = frame->op};
+	*job = (struct sync_job){.seq = frame->seq, .fid = frame->fid, .fd = fd, .op = frame->op};
 	job->data_only = frame->flags & WIRE_DATA_ONLY;
 	HOLD_LOCK(&receiver->threads_lock);
 	*receiver->jobs_end = job;
@@ -83,4 +99,21 @@ struct sync_job *sync_next(struct receiver *receiver)
 		receiver->jobs_end = &receiver->jobs;
 	receiver->job_count--;
 	return job;
+}
+
+// In mode async the primary takes a queued fsync for applied. Without a limit: 1. The queue grows while this disk is
+// the slower one. 2. A checkpoint waits behind it for so long that the primary drops this node.
+bool sync_if_behind(struct receiver *receiver)
+{
+	struct sync_job *job;
+
+	{
+		HOLD_LOCK(&receiver->threads_lock);
+		if (receiver->job_count <= MOST_SYNCS)
+			return false;
+		job = sync_next(receiver);
+		pthread_cond_broadcast(&receiver->threads_wake);
+	}
+	sync_finish(receiver, job);
+	return true;
 }

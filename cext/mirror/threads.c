@@ -2,7 +2,7 @@
 // The secondary's threads take turns. One thread reads the stream and applies it. When the reader meets an fsync and
 // another thread is free, the free thread becomes the reader, and the old reader does the fsync at once. So changes to
 // other files do not wait for the disk, and the fsync does not wait for a thread to wake up. If no thread is free, the
-// reader goes on reading, and the fsync waits in a queue.
+// reader goes on reading, and the fsync waits in a queue. If that queue is full, the reader does an fsync first.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>

@@ -31,6 +31,7 @@
 #define ROOM	  8192
 #define FRAMES	  20000
 #define SYNCS	  5
+#define PILE	  100	// more syncs than the receiver queues
 #define SILENCE	  20000 // ms: then something hangs
 
 static atomic_bool shut, full, stuck, polling;
@@ -39,7 +40,7 @@ static int line; // our end
 static uint64_t seq, applied;
 static int alive; // how often the receiver said that it lives
 static bool said_full;
-static unsigned char answered[FRAMES + 64], is_sync[FRAMES + 64];
+static unsigned char answered[FRAMES + 64], is_sync[FRAMES + 64], is_optional[FRAMES + 64];
 static unsigned char shadow[FILES][ROOM];
 
 int fdatasync(int fd)
@@ -158,7 +159,7 @@ static void wait_for_applied(uint64_t wanted)
 static void wait_for_syncs(void)
 {
 	for (uint64_t at = 1; at <= seq; at++)
-		while (is_sync[at] && !answered[at])
+		while (is_sync[at] && !is_optional[at] && !answered[at])
 			if (!take_ack(SILENCE))
 				fail("a sync is not acknowledged");
 }
@@ -178,6 +179,32 @@ static void while_the_disk_hangs(void)
 		if (!take_ack(SILENCE))
 			fail("the receiver does not say that it lives");
 	atomic_store(&shut, false);
+	wait_for_syncs();
+}
+
+// Syncs of one file for which nobody waits do not fill the queue. Other syncs do, and then the receiver reads no more.
+static void while_syncs_pile_up(void)
+{
+	uint64_t write;
+
+	atomic_store(&shut, true);
+	for (int i = 0; i < PILE; i++)
+		emit((struct frame){.op = WIRE_SYNC, .flags = WIRE_DATA_ONLY, .fid = FIRST}, "", 0);
+	memset(is_sync + seq - PILE + 1, 1, PILE);
+	memset(is_optional + seq - PILE + 1, 1, PILE);
+	wait_for_applied(emit_write(0, true));
+	for (int i = 0; i < PILE; i++)
+		emit_sync(i % FILES);
+	write = emit_write(0, true);
+	for (int before = alive; alive < before + 2;)
+		if (!take_ack(SILENCE) || applied >= write)
+			fail("the receiver queues syncs without limit, or is silent");
+	alarm(SILENCE / 1000);
+	receiver_pause(SILENCE);
+	receiver_pause(0);
+	alarm(0);
+	atomic_store(&shut, false);
+	wait_for_applied(write);
 	wait_for_syncs();
 }
 
@@ -280,6 +307,7 @@ int main(int count, char **words)
 		    &name, 1);
 	}
 	while_the_disk_hangs();
+	while_syncs_pile_up();
 	pause_while_it_waits(false);
 	pause_while_it_waits(true);
 	storm();
