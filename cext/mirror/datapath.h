@@ -3,10 +3,11 @@
 //
 // Order: the kernel holds an operation's inode locks until the data path replies, and the data path replies only after
 // the operation's frames are in the stream. So the stream has the order of the local changes wherever that matters.
-// Three things are not under these locks and have locks of their own. copy_file_range reads a file to which others may
-// be writing: see inode_stripe(). Asynchronous O_DIRECT writes may overlap: see begin_writing(). Frames need the names
-// of other inodes, so `stream_lock` guards inode->parent and inode->name. These two fields show the names that the peer
-// has after the last frame; the disk may already have newer names.
+// Four things are not under these locks and have locks of their own. copy_file_range reads a file to which others may
+// be writing: see inode_stripe(). Asynchronous O_DIRECT writes may overlap: see begin_writing(). An O_TMPFILE file
+// inherits from a directory that others may be changing: see make_nameless(). Frames need the names of other inodes, so
+// `stream_lock` guards inode->parent and inode->name. These two fields show the names that the peer has after the last
+// frame; the disk may already have newer names.
 //
 // If an atomic field orders other accesses, its comment names them. Any other atomic is only a number, and orders
 // nothing.
@@ -47,6 +48,7 @@ struct inode {
 	struct inode *parent;
 	char *name;		 // the name in `parent` by which the peer can find the inode; NULL: none is known
 	struct inode *name_next; // in its hash chain of names
+	struct inode *bind_next; // the way back down, only while stream_bind() runs
 	struct inode *times_next, **times_at; // in the list of inodes whose time must be sent
 	uint64_t lookups;		      // look-ups that the kernel has not forgotten yet
 	uint64_t refs;			      // references from children and from the list of times; under stream_lock
@@ -266,6 +268,7 @@ uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
 uint64_t inode_ino(int part, uint64_t ino);
 // Keeps writes out of a file while it is copied: a write holds this lock for reading, and so does the removal of the
 // file's name; copy_file_range, fallocate and setattr hold it for writing. 256 locks serve all files.
+// Changes of extended attributes hold it for writing, too, and O_TMPFILE holds its directory's lock for reading.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
 // The inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is always needed.
 // Counts one look-up for the kernel.

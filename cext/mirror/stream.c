@@ -208,22 +208,33 @@ bool stream_lacks(struct mirror *fs, const struct inode *inode)
 	return fs->state == MIRROR_PAIRED && !inode->name && !is_known(fs, inode) && !inode->excluded;
 }
 
-void stream_bind(struct mirror *fs, struct inode *inode)
+// The peer must know the inode's parent.
+static void bind_one(struct mirror *fs, struct inode *inode)
 {
 	struct frame frame = {.op = WIRE_BIND};
 	struct iovec name;
 
-	if (fs->state != MIRROR_PAIRED || is_known(fs, inode) || inode->excluded || !inode->name)
-		return;
-	stream_bind(fs, inode->parent);
-	if (!is_known(fs, inode->parent))
-		return;
 	frame.fid = inode->parent->fid;
 	frame.other = inode->fid;
 	frame.name_len = frame.size = (uint32_t)strlen(inode->name);
 	name = (struct iovec){inode->name, frame.size};
 	inode->bound = fs->stream_id;
 	send_frame(fs, &frame, NULL, &name, 1, wire_hash(fs->stream_id, inode->name, frame.size));
+}
+
+// Any user can nest folders without limit, so this does not recurse.
+void stream_bind(struct mirror *fs, struct inode *inode)
+{
+	struct inode *first = NULL;
+
+	for (; !is_known(fs, inode); inode = inode->parent) {
+		if (fs->state != MIRROR_PAIRED || inode->excluded || !inode->name)
+			return;
+		inode->bind_next = first;
+		first = inode;
+	}
+	for (; first && fs->state == MIRROR_PAIRED; first = first->bind_next)
+		bind_one(fs, first);
 }
 
 void stream_unbind(struct mirror *fs, struct inode *inode)
