@@ -30,35 +30,44 @@ static int part_of(const struct job *job)
 	return part_below(&job->receiver->parts, handle_part(&job->on->handle), job->name);
 }
 
+// Writes the path of `name` in `dir`. If that path is too long, its deepest folders are left out, as in exclude.c.
+static void path_of(const struct bound_inode *dir, const char *name, char path[EXCLUDE_PATH_BYTES])
+{
+	const char *above = dir->path ? dir->path : "";
+	int room = EXCLUDE_PATH_BYTES - (int)strlen(name) - 2;
+
+	snprintf(path, EXCLUDE_PATH_BYTES, "%.*s%s%s", room, above, *above ? "/" : "", name);
+}
+
 // Whether `name` in `dir` is excluded here, or, with `moves`, something below it. No frame of an honest primary touches
 // such a name. `dir->path` is the path under which the directory got its fid, so it is out of date after a move. The
 // answer is still right: a directory may be moved only if no pattern names anything below it by path.
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
-	const char *patterns = job->receiver->config->excluded, *above = dir->path ? dir->path : "";
+	const char *patterns = job->receiver->config->excluded;
 	char path[EXCLUDE_PATH_BYTES];
 
 	if (!patterns || !*name)
 		return false;
-	if (snprintf(path, sizeof(path), "%s%s%s", above, *above ? "/" : "", name) >= (int)sizeof(path))
-		return true;
+	path_of(dir, name, path);
 	return exclude_entry(patterns, path) || (moves && exclude_moves(patterns, path));
 }
 
 // Remembers the inode of `fd` under the fid (wire.h) that the frame names. Takes `fd` over.
 static int add_inode(struct job *job, int fd, bool data)
 {
-	const char *above = job->on->path ? job->on->path : "";
+	char path[EXCLUDE_PATH_BYTES];
 	int error = fid_add(job->receiver, job->frame->other, part_of(job), fd, data);
 	struct bound_inode *inode;
 
 	if (error || !job->receiver->config->excluded)
 		return error;
 	inode = fid_find(job->receiver, job->frame->other);
-	if (inode->type != S_IFDIR || asprintf(&inode->path, "%s%s%s", above, *above ? "/" : "", job->name) >= 0)
+	if (inode->type != S_IFDIR)
 		return 0;
-	inode->path = NULL;
-	return -ENOMEM;
+	path_of(job->on, job->name, path);
+	inode->path = strdup(path);
+	return inode->path ? 0 : -ENOMEM;
 }
 
 static int do_bind(struct job *job)

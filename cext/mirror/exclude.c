@@ -4,27 +4,24 @@
 #include "../exclude.h"
 #include "datapath.h"
 
-// Writes the path of `name` in `inode`. False: it is too long.
-static bool path_of(struct mirror *fs, struct inode *inode, const char *name, char *path, size_t room)
+// Writes the path of `name` in `inode`. If that path is too long, its deepest folders are left out. Patterns then match
+// as for the whole path: they need only its first names and its last. The peer does the same (apply.c).
+static void path_of(struct mirror *fs, struct inode *inode, const char *name, char *path, size_t room)
 {
-	size_t at = room - 1, len = strlen(name);
+	size_t at = 0, len = strlen(name);
 
 	HOLD_LOCK(&fs->stream_lock);
-	path[at] = 0;
-	for (;;) {
-		if (len + 1 > at)
-			return false;
-		at -= len;
-		memcpy(path + at, name, len);
-		if (inode == fs->root || !inode->name)
-			break;
+	for (const struct inode *each = inode; each != fs->root && each->name; each = each->parent)
+		at += strlen(each->name) + 1;
+	for (; at + len >= room; inode = inode->parent)
+		at -= strlen(inode->name) + 1;
+	memcpy(path + at, name, len + 1);
+	for (; at; inode = inode->parent) {
+		len = strlen(inode->name);
 		path[--at] = '/';
-		name = inode->name;
-		len = strlen(name);
-		inode = inode->parent;
+		at -= len;
+		memcpy(path + at, inode->name, len);
 	}
-	memmove(path, path + at, room - at);
-	return true;
 }
 
 static bool ask(struct mirror *fs, struct inode *parent, const char *name,
@@ -34,8 +31,8 @@ static bool ask(struct mirror *fs, struct inode *parent, const char *name,
 
 	if (!*fs->patterns)
 		return false;
-	// If the path is too long for the buffer, only `name` is matched against the patterns.
-	return about(fs->patterns, path_of(fs, parent, name, path, sizeof(path)) ? path : name);
+	path_of(fs, parent, name, path, sizeof(path));
+	return about(fs->patterns, path);
 }
 
 bool excluded_name(struct mirror *fs, struct inode *parent, const char *name)
