@@ -343,6 +343,7 @@ static int make_xattr_change(struct worker *worker, struct inode *inode, struct 
 	struct change *change = wanted->change;
 	int fd, error;
 
+	HOLD_WRITE_LOCK(inode_stripe(fs, inode));
 	change->inode = inode;
 	change->wait = WAIT_IF_BEHIND;
 	change->op = op;

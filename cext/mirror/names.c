@@ -161,9 +161,17 @@ static int make_entry(struct worker *worker, struct inode *parent, struct op *op
 	return error;
 }
 
+// The kernel does not lock the directory for O_TMPFILE. Without a lock: 1. The file inherits the directory's group or
+// default ACL here. 2. A change of that is sent before the file. 3. The peer's file inherits the new one.
+static int make_nameless(struct worker *worker, struct inode *parent, struct op *op, void *context)
+{
+	HOLD_READ_LOCK(inode_stripe(worker->fs, parent));
+	return make_entry(worker, parent, op, context);
+}
+
 static void make(struct worker *worker, struct making *making)
 {
-	change_names(worker, make_entry, making);
+	change_names(worker, making->wire == WIRE_TMPFILE ? make_nameless : make_entry, making);
 }
 
 void do_create(struct worker *worker)

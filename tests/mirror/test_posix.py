@@ -8,13 +8,16 @@ import itertools
 import mmap
 import os
 import resource
+import struct
 import subprocess
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from farmd.base.handles import scoped
 from farmd.mirror.datapath.native import excludes
 from tests.checksum.rig import disk
 from tests.mirror.operations import BEYOND, Actor, Planner, compare_with_plain, name_fd, prepare
@@ -212,6 +215,66 @@ def test_a_nameless_file_gets_its_name_and_contents_at_the_copy(pair: Pair) -> N
 
     assert (pair.copy / "named").read_bytes() == b"contents"
     assert differences(pair.backing, pair.copy) == []
+
+
+@pytest.mark.parametrize("change", ["group", "default ACL"])
+def test_a_nameless_file_inherits_the_same_at_both_ends_while_its_folder_changes(pair: Pair, change: str) -> None:
+    def make() -> None:
+        for number in range(1500):
+            with scoped(os.open(pair.mount, os.O_TMPFILE | os.O_RDWR, 0o666)) as fd:
+                name_fd(fd, os.fsencode(pair.mount / "named" / str(number)))
+
+    (pair.mount / "named").mkdir()
+    pair.mount.chmod(0o2755)
+    with ThreadPoolExecutor() as pool:
+        making, turns = pool.submit(make), itertools.cycle(range(8))
+        while not making.done():
+            if change == "group":
+                os.chown(pair.mount, -1, next(turns))
+            else:
+                acl = struct.pack("<I" + 3 * "HHi", 2, 0x01, 7, -1, 0x04, next(turns), -1, 0x20, 0, -1)
+                os.setxattr(pair.mount, "system.posix_acl_default", acl)
+    making.result()
+    pair.await_acks()
+
+    assert differences(pair.backing, pair.copy) == []
+
+
+def _descend(top: Path, name: str, depth: int, *, make: bool) -> int:
+    """Open the deepest of `depth` nested folders."""
+    fd = os.open(top, os.O_RDONLY)
+    for _ in range(depth):
+        with scoped(fd) as above:
+            if make:
+                os.mkdir(name, dir_fd=above)
+            fd = os.open(name, os.O_RDONLY, dir_fd=above)
+    return fd
+
+
+def test_a_file_is_made_below_any_number_of_folders_that_the_peer_has_not_heard_of() -> None:
+    depth = 60_000
+    with Pair(Path("/dev/shm"), peer_ms=600_000) as pair:
+        os.close(_descend(pair.backing, "d", depth, make=True))
+        with scoped(_descend(pair.copy, "d", depth, make=True)) as there:
+            pair.join()
+            with scoped(_descend(pair.mount, "d", depth, make=False)) as here:
+                os.mknod("file", dir_fd=here)
+            pair.await_acks()
+
+            assert os.listdir(there) == ["file"]
+
+
+def test_the_same_names_are_excluded_below_a_path_of_any_length() -> None:
+    name, depth = "d" * 255, 140
+    with Pair(excluded=["*.tmp", "/top"]) as pair:
+        pair.join()
+        with scoped(_descend(pair.mount, name, depth, make=True)) as here:
+            for file in ("a.tmp", "top"):
+                os.mknod(file, dir_fd=here)
+        pair.await_acks()
+
+        with scoped(_descend(pair.copy, name, depth, make=False)) as there:
+            assert os.listdir(there) == ["top"]
 
 
 def test_many_threads_end_with_equal_trees(pair: Pair) -> None:
