@@ -843,3 +843,14 @@ def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_not
     agent.core.status().newer = newer
 
     assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer
+
+
+def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come(tmp_path: Path) -> None:
+    async def run() -> None:
+        agent = _agent(tmp_path)
+        agent.core._state.phase = MirrorPhase.PRIMARY
+        unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Mend it"))
+        with patch.object(agent.failover, "refuse_swap", unfit), pytest.raises(Refused):
+            await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", {})
+
+    asyncio.run(run())

@@ -20,7 +20,7 @@ from farmd.mirror.node.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.programs import who_uses
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.orders import Accept, Demote, GiveUp, Order, Promote, ResyncOrder, Stop
-from farmd.mirror.protocol.state import MirrorPhase, PeerSync
+from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 
 ORDER_S = 40.0
@@ -149,7 +149,8 @@ class AgentCalls:
         farmd sends `stop` with `for_removal` when it removes a module. This check lets that order pass.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
-        if verb == "swap" and agent.core.status().peer_sync is PeerSync.SYNCED and not agent.hanging_disk:
+        # Also during a resync: it may end before the core gets the order.
+        if verb == "swap" and agent.core.phase is MirrorPhase.PRIMARY and not agent.hanging_disk:
             await agent.failover.refuse_swap()
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
             await agent.failover.refuse_stop()
