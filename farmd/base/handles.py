@@ -38,6 +38,11 @@ def through(fd: int) -> str:
     return f"/proc/self/fd/{fd}"
 
 
+def through_for_others(fd: int) -> str:
+    """As `through`, but programs that this process starts can use the path, too."""
+    return f"/proc/{os.getpid()}/fd/{fd}"
+
+
 def path_of(fd: int) -> bytes:
     """The kernel's path of an open inode. It is always right for a directory; a file may have got another name."""
     return os.fsencode(os.readlink(through(fd)))

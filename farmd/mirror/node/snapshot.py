@@ -6,7 +6,10 @@ of `/srv/data` lies beside it, in `/srv/.data.farmd-snapshot`, until the resync 
 the agent writes the matching record to `FOLDER/snapshot`. A snapshot needs a file system whose files can share blocks
 (XFS, Btrfs), and a directory that is not itself a mount point.
 
-People can change or remove the snapshot like any folder. The agent keeps its fingerprint in `FOLDER/snapshot.sum`, and
+Another user may own `/srv`, and replace any name in it. So the agent works only in a `private_folder`. The files lie
+one level down, in `files`, because that folder gets the owner and mode of the directory.
+
+Root can change or remove the snapshot like any folder. The agent keeps its fingerprint in `FOLDER/snapshot.sum`, and
 restores only a snapshot that still has this fingerprint.
 """
 
@@ -23,16 +26,17 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
+from farmd.base.links import open_folder, private_folder
 from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.mirror.datapath.beneath import remove_tree, sync_file_system
+from farmd.mirror.datapath.beneath import remove_at, remove_tree, sync_file_system
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
@@ -41,6 +45,7 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
+_FILES = "files"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
 again meanwhile."""
@@ -166,24 +171,34 @@ class CopySnapshot:
     def _places(self) -> list[Path]:
         return [beside(each, SNAPSHOT) for each in self._config.directories]
 
+    @contextmanager
+    def _opened(self) -> Iterator[list[Path]]:
+        """For each directory, a path to the snapshot's files that no other user can redirect. Raises OSError."""
+        with ExitStack() as stack:
+            yield [stack.enter_context(private_folder(place, is_new=False)) / _FILES for place in self._places]
+
     def _make(self, record: MirrorRecord) -> None:
         self._remove()
         try:
-            for each in self._config.directories:
-                if each.own_mount or not can_share(beside(each, SNAPSHOT)):
-                    self._remove()
-                    return
-                share_tree(backing(self._folder, each), beside(each, SNAPSHOT))
-            replace_file(self._fingerprint, _fingerprint(self._places))
+            with ExitStack() as stack:
+                made: list[Path] = []
+                for each, place in zip(self._config.directories, self._places, strict=True):
+                    if each.own_mount or not can_share(files := stack.enter_context(private_folder(place)) / _FILES):
+                        self._remove()
+                        return
+                    share_tree(backing(self._folder, each), files)
+                    made.append(files)
+                replace_file(self._fingerprint, _fingerprint(made))
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
             self._remove()
             self.lost = f"no snapshot of this copy could be made ({reason_and_file(error)})"
 
-    def _check(self) -> None:
+    def _check(self, opened: list[Path] | None = None) -> None:
         began = time.monotonic()
         try:
-            is_same = _fingerprint(self._places) == self._fingerprint.read_bytes()
+            with nullcontext(opened) if opened else self._opened() as sources:
+                is_same = _fingerprint(sources) == self._fingerprint.read_bytes()
             damage = "" if is_same else "was changed by somebody"
         except OSError as error:
             damage = f"cannot be read ({error.strerror})"
@@ -209,27 +224,37 @@ class CopySnapshot:
         self._fingerprint.unlink(missing_ok=True)
         self._is_damaged, self.lost = False, ""
         for place in self._places:
-            with suppress(OSError):
-                remove_tree(place)
+            with suppress(OSError), scoped(open_folder(place.parent)) as above:
+                remove_at(above, os.fsencode(place.name))
 
     def _restore(self) -> None:
-        self._refuse_if_damaged()
-        for each in self._config.directories:
-            source, target = beside(each, SNAPSHOT), backing(self._folder, each)
+        with ExitStack() as stack:
             try:
-                _clear_names(source, target)
-                share_tree(source, target, or_copy=True)
+                sources = stack.enter_context(self._opened())
             except OSError as error:
-                cause = f"it cannot be restored from its snapshot ({reason_and_file(error)})"
-                raise FarmError(each.path, cause, "Mend that, then promote again: the snapshot is kept") from error
-            _make_equal(source, target, each.exclude)
-        self._refuse_if_damaged()  # somebody may have changed it while it was read
+                self._refuse_if_damaged()
+                raise _not_restored(self._shown, error) from error
+            self._refuse_if_damaged(sources)
+            for each, source in zip(self._config.directories, sources, strict=True):
+                target = backing(self._folder, each)
+                try:
+                    _clear_names(source, target)
+                    share_tree(source, target, or_copy=True)
+                except OSError as error:
+                    raise _not_restored(each.path, error) from error
+                _make_equal(source, target, each.exclude)
+            self._refuse_if_damaged(sources)  # somebody may have changed it while it was read
 
-    def _refuse_if_damaged(self) -> None:
-        self._check()
+    def _refuse_if_damaged(self, opened: list[Path] | None = None) -> None:
+        self._check(opened)
         if self.record is None:
             cause = f"this copy cannot be restored: {self.lost or 'its snapshot is gone'}"
             raise FarmError("promote", cause, "Start the other node, and let the resync end")
+
+
+def _not_restored(subject: str, error: OSError) -> FarmError:
+    cause = f"it cannot be restored from its snapshot ({reason_and_file(error)})"
+    return FarmError(subject, cause, "Mend that, then promote again: the snapshot is kept")
 
 
 def _walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
@@ -270,7 +295,7 @@ def _clear_names(source: Path, target: Path) -> None:
 
 
 def can_share(place: Path) -> bool:
-    """Make the folder `place`, and return whether files in it can share blocks."""
+    """Make the folder `place`, and return whether files in it can share blocks. It must lie in a `private_folder`."""
     place.mkdir(mode=0o700)
     one, two = place / "1", place / "2"
     one.write_bytes(bytes(4096))
