@@ -11,6 +11,8 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+_RESTRICTIONS = {b"nosuid": os.ST_NOSUID, b"nodev": os.ST_NODEV, b"noexec": os.ST_NOEXEC}
+
 
 class Mount(NamedTuple):
     """What is mounted at a path, as this process sees it. The texts are empty if nothing is mounted."""
@@ -43,6 +45,8 @@ class MountEntry(NamedTuple):
     """The options of the file system. All its mounts share them."""
     is_writable: bool
     """Whether this mount allows writes."""
+    restrictions: int = 0
+    """Which of nosuid, nodev and noexec this mount has, as flags of mount(2)."""
 
     def location(self, path: Path) -> DirectoryLocation:
         """The directory that this mount shows at `path`. `path` is the mount point, or lies below it."""
@@ -118,4 +122,6 @@ def _entry(fields: list[bytes]) -> MountEntry:
     kind, source = fields[fields.index(b"-", 6) + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
     options = os.fsdecode(fields[-1]).split(",")
-    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, fields[5].startswith(b"rw"))
+    own = fields[5].split(b",")
+    restrictions = sum(_RESTRICTIONS.get(word, 0) for word in own)
+    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, b"rw" in own, restrictions)

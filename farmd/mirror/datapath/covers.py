@@ -28,6 +28,7 @@ from pathlib import Path
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.links import open_folder
 from farmd.base.mounttable import Mount, MountEntry, MountTable
 from farmd.base.phrases import some_of
 from farmd.config.mirrorfile import Directory, MirrorConfig
@@ -35,6 +36,7 @@ from farmd.mirror.datapath import directoryidentity
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.inuse import users
 from farmd.mirror.datapath.kernelmounts import (
+    COVER,
     FILE_SYSTEM,
     bind,
     bind_below,
@@ -47,8 +49,6 @@ from farmd.mirror.datapath.kernelmounts import (
     unmount_all,
 )
 
-SOURCE = "farmd-cover"
-"""A mount with this source is a cover."""
 APART, COPY = "apart", "copy"
 BACKING = f"{APART}/backing"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
@@ -81,6 +81,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
     bare = []
     for path in config.paths:
         with _explained(path):
+            os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
                 continue
             if found := users(path, BACKING):
@@ -306,7 +307,7 @@ def is_covered(path: Path) -> bool:
 
 
 def _is_cover(mount: Mount) -> bool:
-    return mount.source == SOURCE
+    return mount.source == COVER
 
 
 @contextmanager
@@ -316,13 +317,13 @@ def _explained(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         step = "See that the directory is there; mirrors need root and a kernel that lets them mount"
-        raise FarmError(str(path), f"it cannot be covered ({os.strerror(error.errno or 0)})", step) from error
+        raise FarmError(str(path), f"it cannot be covered ({error.strerror})", step) from error
 
 
 def _hide(folder: Path, path: Path, text: str) -> None:
     staged, inside = folder / "cover", path.relative_to("/")
     staged.mkdir(mode=0o700, exist_ok=True)
-    mount_tmpfs(SOURCE, staged, {inside / NOTICE: text})
+    mount_tmpfs(COVER, staged, {inside / NOTICE: text})
     try:
         bind(staged / inside, path)
     finally:

@@ -16,13 +16,14 @@ from farmd.base import btrfs
 from farmd.base.durable import sync_folder
 from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.base.handles import scoped
+from farmd.base.links import open_folder
 from farmd.config import mirrorfile
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.kernelmounts import abort, layers, remove_dead, top
+from farmd.mirror.datapath.kernelmounts import COVER, abort, layers, remove_dead, top
 
 POINT = "mount"
 """The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
@@ -168,7 +169,8 @@ def opened(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
 
 def _open(path: Path) -> int:
     try:
-        return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        with scoped(open_folder(path)) as found:
+            return os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=found)
     except OSError as error:
         step = (
             "Mount its file system; if a folder above it was renamed, give that its old name again. Make the directory"
@@ -184,7 +186,7 @@ def refuse_if_disk_missing(config: MirrorConfig) -> None:
     match.
     """
     for each in config.directories:
-        if each.own_mount and all(mount.source == covers.SOURCE for mount in layers(Path(each.path))):
+        if each.own_mount and all(mount.source == COVER for mount in layers(Path(each.path))):
             cause = "it was a mount point when the mirror was created, and nothing is mounted there now"
             raise Refused(each.path, cause, "Mount its file system, then start again")
 

@@ -11,19 +11,23 @@ round trip. After a failover ext4 replays its journal, as after a power loss.
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import struct
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
-from farmd.base.handles import scoped
+from farmd.base.handles import scoped, through
+from farmd.base.links import open_folder
 from farmd.base.mounttable import MountTable
 from farmd.config.mirrorfile import IMAGE_FILE
+from farmd.mirror.datapath.beneath import open_regular
 from farmd.mirror.datapath.directories import POINT
-from farmd.mirror.datapath.kernelmounts import top
+from farmd.mirror.datapath.kernelmounts import restrictions_at, top, unmount
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"
@@ -74,7 +78,7 @@ class Image:
         while self.is_mounted():
             self._thaw()
             # If a program stays in the directory, `close` follows. Sync now, so that `close` has little to write.
-            with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
+            with contextlib.suppress(OSError), self._root() as fd:
                 libc.call("syncfs", fd)
             _umount(self._directory, 0)
 
@@ -98,26 +102,42 @@ class Image:
             _umount(self._directory, _DETACH)
 
     def _shut_down(self, how: int) -> None:
-        with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:
+        with contextlib.suppress(OSError), self._root() as fd:
             fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", how))
         self._thaw()
 
     def _thaw(self) -> None:
         """Undo an `fsfreeze`. A frozen ext4 would outlive its last mount, and keep its loop device for ever."""
-        with contextlib.suppress(OSError), scoped(os.open(self._directory, _FOLDER)) as fd:  # EINVAL: it is not frozen
+        with contextlib.suppress(OSError), self._root() as fd:  # EINVAL: it is not frozen
             fcntl.ioctl(fd, _FITHAW, 0)
+
+    @contextlib.contextmanager
+    def _root(self) -> Iterator[int]:
+        """Open the root of the mounted ext4. Raises OSError.
+
+        A user may replace a folder above the directory at any moment. No other file system must be shut down then.
+        """
+        with scoped(os.open(self._directory, _FOLDER)) as fd:
+            number = os.fstat(fd).st_dev
+            if f"{os.major(number)}:{os.minor(number)}" != self._mounted_device():
+                raise OSError(errno.ESTALE, "the image is not mounted there", str(self._directory))
+            yield fd
 
     def is_mounted(self) -> bool:
         """Whether this image is mounted at the directory, even if the mirror's file system below it is dead."""
-        kind, source, _ = top(self._directory)
+        return bool(self._mounted_device())
+
+    def _mounted_device(self) -> str:
+        """The number of the ext4's device, as `7:2`. Empty unless this image is mounted at the directory."""
+        kind, source, device = top(self._directory)
         if kind != "ext4" or not source.startswith("/dev/loop"):
-            return False
+            return ""
         try:
             behind = Path(f"/sys/block/{Path(source).name}/loop/backing_file").read_text().strip()
         except OSError:
-            return False
+            return ""
         # The kernel shortens the path once the mirror's own mount is gone.
-        return behind in (str(self.point / self._file), f"/{self._file}")
+        return device if behind in (str(self.point / self._file), f"/{self._file}") else ""
 
     def device(self) -> str:
         """The number of the ext4's device, as `7:2`, also after `umount -l`. Empty if there is no such device."""
@@ -144,7 +164,7 @@ class Image:
     def _attach(self) -> int:
         """Open a loop device on the image."""
         try:
-            file = os.open(self.point / self._file, os.O_RDWR | os.O_DIRECT | os.O_CLOEXEC)
+            file = open_image(self.point / self._file.parent, os.O_RDWR | os.O_DIRECT)
         except FileNotFoundError as error:
             step = "Put it back, or create the mirror anew with --image"
             raise KernelError(f"{self._directory}/{IMAGE_FILE}", "the image is not there", step) from error
@@ -157,6 +177,25 @@ class Image:
         except OSError as error:
             cause = f"{error.filename} cannot be opened ({error.strerror})"
             raise KernelError("the image's loop device", cause, "Run `modprobe loop`") from error
+
+
+def open_image(folder: Path, flags: int) -> int:
+    """Open the image in `folder`. Raises OSError, and KernelError unless it is a regular file that only root can write.
+
+    The directory's owner can put anything there before the first promotion: an ext4 with a set-user-ID shell, too.
+    """
+    try:
+        with scoped(os.open(folder, os.O_PATH | os.O_DIRECTORY)) as place:
+            file = open_regular(place, os.fsencode(IMAGE_FILE), flags)
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+    else:
+        with scoped(file):
+            if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
+                return os.dup(file)
+    step = "Do not mount it unless you know who made it. If it is this mirror's image, give it to root with mode 600"
+    raise KernelError(IMAGE_FILE, "it is not a regular file that only root can write", f"{step}; else move it away")
 
 
 def loop_on(file: int) -> int:
@@ -178,7 +217,9 @@ def loop_on(file: int) -> int:
 def mount_device(device: str, directory: Path) -> None:
     """Mount the ext4 of an image's loop device; it replays its journal. Raises KernelError."""
     try:
-        libc.call("mount", device.encode(), os.fsencode(directory), b"ext4", _NOATIME, OPTIONS.encode())
+        with scoped(open_folder(directory)) as place:
+            flags = _NOATIME | restrictions_at(directory)
+            libc.call("mount", device.encode(), through(place).encode(), b"ext4", flags, OPTIONS.encode())
     except OSError as error:
         cause = f"the file system in it cannot be mounted ({error.strerror})"
         step = (
@@ -190,7 +231,7 @@ def mount_device(device: str, directory: Path) -> None:
 
 def _umount(directory: Path, flags: int) -> None:
     try:
-        libc.call("umount2", os.fsencode(directory), flags)
+        unmount(directory, flags)
     except OSError as error:
         cause = f"it cannot be unmounted ({error.strerror})"
         raise KernelError(str(directory), cause, "Stop the programs that use it") from error

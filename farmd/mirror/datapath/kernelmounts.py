@@ -8,6 +8,8 @@
 
 The tree ends when the last of these mounts is gone. The kernel refuses renames and links from one to another with
 EXDEV, as between file systems.
+
+Users may own the folders above a directory. So nothing is mounted or unmounted there through a symbolic link.
 """
 
 from __future__ import annotations
@@ -22,13 +24,16 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
-from farmd.base.handles import scoped
+from farmd.base.handles import scoped, through
+from farmd.base.links import open_folder
 from farmd.base.mounttable import Mount, MountTable
 
 FILE_SYSTEM = "fuse.farmd-mirror"
+COVER = "farmd-cover"
+"""A mount with this source is a cover."""
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
-_NEW_MOUNTS, _AT_FDCWD, _CLONE, _OF_THE_DESCRIPTOR, _EMPTY_PATH = 0x20000, -100, 1, 4, 0x1000
+_NEW_MOUNTS, _AT_FDCWD, _CLONE, _BY_DESCRIPTORS, _EMPTY_PATH = 0x20000, -100, 1, 0x44, 0x1000
 
 
 class BindMounts:
@@ -107,27 +112,32 @@ def mounted_in(folder: Path) -> list[Path]:
     return [each.path for each in MountTable().entries if each.path.is_relative_to(folder)]
 
 
+def restrictions_at(directory: Path) -> int:
+    """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below covers and mirrors."""
+    way = [each for each in MountTable().way_to(directory) if each.mount.source != COVER]
+    return next((each.restrictions for each in reversed(way) if each.mount.kind != FILE_SYSTEM), 0)
+
+
 def bind(source: Path, directory: Path) -> None:
     """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
 
-    Raises OSError; then nothing was mounted.
+    The new mount also gets the `restrictions_at` the directory. Raises OSError; then nothing was mounted.
     """
-    _mount(source, directory, None, _BIND)
-    try:
-        _mount(None, directory, None, _PRIVATE)
-    except OSError:
-        _unmount(directory, _DETACH)
-        raise
+    _bind(source, directory, restrictions_at(directory))
 
 
 def bind_read_only(source: Path, directory: Path) -> None:
-    """As `bind`, but read-only. Raises OSError.
+    """As `bind`, but read-only, and otherwise with only the restrictions of `source`. Raises OSError."""
+    _bind(source, directory, _READ_ONLY)
 
-    The mount is made read-only before it is attached. Other mount namespaces copy it when it is attached, and a later
-    remount would not reach their copies.
+
+def _bind(source: Path, directory: Path, flags: int) -> None:
+    """The mount gets `flags` before it is attached.
+
+    Other mount namespaces copy it when it is attached, and a later remount would not reach their copies.
     """
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
-        attributes = struct.pack("=4Q", _READ_ONLY, 0, 0, 0)
+        attributes = struct.pack("=4Q", flags, 0, 0, 0)
         libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
         _attach(fd, directory)
 
@@ -152,8 +162,13 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
 
 def _attach(fd: int, directory: Path) -> None:
     """Put the detached mount `fd` at `directory`, and make it private."""
-    libc.call("move_mount", fd, b"", _AT_FDCWD, os.fsencode(directory), _OF_THE_DESCRIPTOR)
-    _mount(None, directory, None, _PRIVATE)
+    with scoped(open_folder(directory)) as place:
+        libc.call("move_mount", fd, b"", place, b"", _BY_DESCRIPTORS)
+    try:
+        _mount(None, Path(through(fd)), None, _PRIVATE)
+    except OSError:
+        _unmount(directory, _DETACH)
+        raise
 
 
 def _open_below(source: Path, count: int) -> int:
@@ -161,8 +176,9 @@ def _open_below(source: Path, count: int) -> int:
     libc.call("unshare", _NEW_MOUNTS)
     _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)
     for _ in range(count):
-        libc.call("umount2", os.fsencode(source), _DETACH | _NOFOLLOW)
-    return libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)
+        unmount(source, _DETACH)
+    with scoped(open_folder(source)) as below:
+        return libc.call("open_tree", below, b"", _CLONE | _EMPTY_PATH | os.O_CLOEXEC)
 
 
 def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
@@ -184,6 +200,12 @@ def mount_empty_tmpfs(directory: Path) -> None:
     _mount(None, directory, None, _PRIVATE)
 
 
+def unmount(directory: Path, flags: int) -> None:
+    """umount2(2), through no symbolic link. Raises OSError."""
+    with scoped(open_folder(directory.parent)) as above:
+        libc.call("umount2", os.fsencode(Path(through(above), directory.name)), flags | _NOFOLLOW)
+
+
 def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True) -> None:
     """Unmount at `directory` from the top on, as long as `which` is true. Files that are open there stay usable."""
     while (found := layers(directory)) and which(found[-1]) and _unmount(directory, _DETACH) == 0:
@@ -203,6 +225,7 @@ def _unmark(directory: Path) -> None:
 def _unmount(directory: Path, flags: int) -> int:
     """0 or the errno."""
     try:
-        return libc.call("umount2", os.fsencode(directory), flags | _NOFOLLOW)
+        unmount(directory, flags)
     except OSError as error:
         return error.errno or errno.EIO
+    return 0

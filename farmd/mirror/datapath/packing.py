@@ -22,12 +22,12 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, KernelError, Refused, reason
-from farmd.base.handles import scoped
+from farmd.base.handles import scoped, through_for_others
 from farmd.base.phrases import in_bytes
 from farmd.base.walk import names_below
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.beneath import remove_tree
-from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on
+from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""
@@ -44,7 +44,9 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
     `folder` is the mirror's. Nobody may write to `backing` meanwhile. Raises FarmError; a later call goes on safely.
     """
     try:
-        if not (backing / IMAGE_FILE).exists():
+        if os.path.lexists(backing / IMAGE_FILE):
+            os.close(open_image(backing, os.O_RDONLY))
+        else:
             _check_room(backing, backing)
             with scoped(os.open(backing, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)) as file:
                 _fill(file, size_bytes, backing)
@@ -62,10 +64,11 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
 
 def unpack(backing: Path, folder: Path) -> None:
     """If `backing` has an image, replace it by its files. Raises FarmError or OSError; then the image stays."""
-    if not (backing / IMAGE_FILE).exists():
+    if not os.path.lexists(backing / IMAGE_FILE):
         return
+    os.close(open_image(backing, os.O_RDONLY))  # The files beside it may go only if it is root's.
     _remove_copies(backing, folder)
-    with scoped(os.open(backing / IMAGE_FILE, os.O_RDWR | os.O_CLOEXEC)) as file, _opened(file) as inside:
+    with scoped(open_image(backing, os.O_RDWR)) as file, _opened(file) as inside:
         if os.path.lexists(inside / IMAGE_FILE):
             raise Refused("the image", f"a file in it is called {IMAGE_FILE}, too", "Copy its files out by hand")
         _check_room(inside, backing)
@@ -93,7 +96,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
     options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
     if shutil.which("mkfs.ext4") is None:
         raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
-    _run("mkfs.ext4", *options, _path_of(file))
+    _run("mkfs.ext4", *options, through_for_others(file))
     with _opened(file) as inside:
         (inside / _LOST).rmdir()  # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
         _check_room(backing, inside)
@@ -132,11 +135,11 @@ def _check_room(source: Path, target: Path) -> None:
 def _opened(file: int) -> Iterator[Path]:
     """The root of the ext4 in `file`. It is mounted nowhere, so a crash leaves no mount and no loop device."""
     with scoped(loop_on(file)) as device, scoped(libc.call("fsopen", b"ext4", _CLOEXEC)) as new:
-        for option in (f"source={os.readlink(_path_of(device))}", OPTIONS):
+        for option in (f"source={os.readlink(through_for_others(device))}", OPTIONS):
             libc.call("fsconfig", new, _SET_STRING, *option.encode().split(b"="), 0)
         libc.call("fsconfig", new, _CREATE, None, None, 0)
         with scoped(libc.call("fsmount", new, _CLOEXEC, 0)) as root:
-            yield Path(_path_of(root))
+            yield Path(through_for_others(root))
 
 
 def _copy(source: Path, target: Path) -> None:
@@ -154,8 +157,3 @@ def _run(*words: str) -> None:
     if done.returncode:
         said = done.stderr.strip().partition("\n")[0]
         raise KernelError("the image", f"{words[0]} failed ({said})", "Mend that; no file is lost")
-
-
-def _path_of(fd: int) -> str:
-    """A path by which other programs, too, reach what this process has open."""
-    return f"/proc/{os.getpid()}/fd/{fd}"
