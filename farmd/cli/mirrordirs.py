@@ -7,7 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base import btrfs
-from farmd.base.errors import BadRequest, NotFound
+from farmd.base.errors import BadRequest, NotFound, reason
+from farmd.base.links import real_path
 from farmd.config.mirrorfile import Directory, named
 
 
@@ -19,8 +20,12 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         path = Path(rest)
         if not path.is_dir():
             raise NotFound(rest, "there is no such directory", "Make it, then try again")
-        own = btrfs.is_mount_point(path.resolve())
-        found.append(Directory(str(path.resolve()), told, image_bytes=0 if found else image_bytes, own_mount=own))
+        try:
+            path = real_path(path)
+        except OSError as error:
+            raise BadRequest(str(error.filename), reason(error), "Or name the directory itself") from error
+        own = btrfs.is_mount_point(path)
+        found.append(Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own))
     directories = named(tuple(found))
     _refuse_duplicates(directories)
     names = [each.name or Path(each.path).name for each in found]  # `named` drops the name of an only directory

@@ -128,7 +128,7 @@ class PairFitness:
         """Data that the other server does not get."""
         pair = self._config.pair
         known = () if pair is None else pair.directories
-        found = (await datafolders.ask("linked", *known))[len(known) :]
+        found = (await datafolders.ask("reached", *known))[len(known) :]
         wrong = f"has data in {', '.join(found)}, and {self._peer} gets no copy of that data" if found else ""
         return wrong, _ADD_AGAIN.format(self._config.name)
 

@@ -3,6 +3,7 @@
 
     python -m farmd.host.datafolders find PID PATH...     the folders that the service of a main process uses
     python -m farmd.host.datafolders linked PATH...       these folders, and those to which links in them lead
+    python -m farmd.host.datafolders reached PATH...      the same, also by links that farmd does not trust
     python -m farmd.host.datafolders make PATH...         where these folders are here, and which are mount points
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
@@ -13,7 +14,7 @@ It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.ho
 processes that stay.
 
 A folder may be behind a link, as after a move to a larger disk. It keeps the name by which the service knows it, as
-another server may have no such link.
+another server may have no such link. farmd trusts a link only if it is root's, or leads to a folder of its own owner.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +34,7 @@ from farmd.base import btrfs
 from farmd.base.errors import FarmError, reason
 from farmd.base.handles import scoped
 from farmd.base.lack import may_be_gone
+from farmd.base.links import may_lead, open_folder, read_link, real_path
 from farmd.base.mounttable import MountTable
 from farmd.base.phrases import in_bytes
 from farmd.base.walk import names_below
@@ -80,22 +83,33 @@ def find(pid: int, usual: Iterable[str]) -> list[str]:
     return found
 
 
-def linked(folders: Sequence[str]) -> list[str]:
+def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
     """`folders`, and others to which links in them lead: PostgreSQL's log and tablespaces, MariaDB's databases."""
     found = list(folders)
     for folder in folders:
         for link in _links(folder):
             target = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
-            if _is_new(target, found):
+            if _is_new(target, found) and (not trusted_only or _is_trusted(Path(link), Path(target))):
                 found.append(target)
     return found
 
 
+def _is_trusted(link: Path, target: Path) -> bool:
+    """Whether `link` may choose `target` as a folder to mirror."""
+    with suppress(OSError):
+        folder = real_path(link.parent)
+        if (found := read_link(folder / link.name)) is not None:
+            owner, text = found
+            is_unchanged = Path(os.path.normpath(link.parent / text)) == target
+            return is_unchanged and may_lead(owner, real_path(target))
+    return False
+
+
 def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
-    """The real path of each folder, and whether it is a mount point. Missing folders are made."""
-    found = [os.path.realpath(folder) for folder in folders]
+    """The real path of each folder, and whether it is a mount point. Missing folders are made. Raises OSError."""
+    found = [str(real_path(Path(folder))) for folder in folders]
     for folder in found:
-        os.makedirs(folder, exist_ok=True)
+        os.close(open_folder(Path(folder), make=True))
     return [(folder, btrfs.is_mount_point(Path(folder))) for folder in found]
 
 
@@ -189,6 +203,7 @@ def main() -> None:
     verb, *words = sys.argv[1:]
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
+    verbs["reached"] = lambda folders: linked(folders, trusted_only=False)
     verbs["holds"] = lambda said: holds(said[0], int(said[1]))
     try:
         found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)

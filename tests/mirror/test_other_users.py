@@ -1,0 +1,198 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The application's user owns the folder above the directory, and cannot make root work anywhere else."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from farmd.base.errors import FarmError
+from farmd.cli.mirrordirs import directories_of
+from farmd.config.mirrorfile import IMAGE_FILE, Directory, MirrorConfig
+from farmd.host import datafolders
+from farmd.mirror.datapath import covers, kernelmounts
+from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.packing import pack, unpack
+from farmd.mirror.node import snapshot
+from farmd.mirror.protocol.record import MirrorRecord
+from farmd.model.nodes import NodeId
+from tests.mirror.nodes import TwoNodes, begin
+from tests.mirror.test_sharing import Xfs, run
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
+USER = 4711
+SIZE = 16 << 20
+RECORD = MirrorRecord(bytes(16), NodeId(1), consistent=True)
+HARMLESS = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
+
+
+@pytest.fixture
+def top(tmp_path: Path) -> Iterator[Path]:
+    """An XFS with the user's `15/main`, root's `etc/main`, and a mirror's folder `m`."""
+    disk = Xfs(tmp_path / "image", tmp_path / "disk", "512M")
+    disk.make()
+    for name in ("15/main", "etc/main", "m/receiver"):
+        (disk.point / name).mkdir(parents=True)
+    (disk.point / "15/main/table").write_text("rows")
+    (disk.point / "etc/main/shadow").write_text("secret")
+    run("chown", "-R", str(USER), disk.point / "15")
+    yield disk.point
+    covers.close_copies(disk.point)
+
+
+def config_of(top: Path) -> MirrorConfig:
+    return MirrorConfig("m", "ab" * 16, 1, (Directory(str(top / "15/main")),), "192.0.2.1:7800", "192.0.2.2:7800")
+
+
+def plant(link: Path, target: Path | str) -> None:
+    """As the user: move away what is at `link`, and make a link there."""
+    if link.exists():
+        link.rename(link.with_name("away"))
+    link.symlink_to(target)
+    os.lchown(link, USER, USER)
+
+
+def snapshot_of(top: Path) -> snapshot.CopySnapshot:
+    place = covers.backing(top / "m", config_of(top).directories[0])
+    place.parent.mkdir()
+    place.symlink_to(top / "15/main")
+    return snapshot.CopySnapshot(top / "m", config_of(top))
+
+
+async def make(kept: snapshot.CopySnapshot) -> None:
+    await kept.make(RECORD)
+    while not await kept.make(None):
+        pass
+
+
+def test_a_folder_in_the_place_of_a_new_snapshot_is_not_used(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    place, mkdir, kept = top / "15/.main.farmd-snapshot", os.mkdir, snapshot_of(top)
+
+    def swapped(path: Any, *mode: int, **where: Any) -> None:
+        mkdir(path, *mode, **where)
+        if Path(path).name == place.name:
+            os.chown(place, USER, USER)
+            plant(place / "1", top / "etc/main/shadow")
+
+    monkeypatch.setattr(os, "mkdir", swapped)
+    asyncio.run(make(kept))
+    assert (top / "etc/main/shadow").read_text() == "secret"
+    assert "other users can enter" in kept.lost
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_cp_follows_no_link_in_the_place_of_a_snapshot(
+    top: Path, monkeypatch: pytest.MonkeyPatch, restores: bool
+) -> None:
+    share, kept = snapshot.share_tree, snapshot_of(top)
+
+    def swapped(source: Path, place: Path, *, or_copy: bool = False) -> None:
+        if or_copy == restores:
+            plant(top / "15/.main.farmd-snapshot", top / "etc/main")
+        share(source, place, or_copy=or_copy)
+
+    async def work() -> None:
+        await make(kept)
+        if restores:
+            await kept.restore()
+
+    monkeypatch.setattr(snapshot, "share_tree", swapped)
+    asyncio.run(work())
+    assert ((top / "etc/main").stat().st_uid, os.listdir(top / "etc/main")) == (0, ["shadow"])
+    assert os.listdir(top / "15/main") == ["table"]
+
+
+def test_a_snapshot_whose_folder_is_the_users_is_not_restored(top: Path) -> None:
+    kept = snapshot_of(top)
+
+    async def work() -> None:
+        await make(kept)
+        os.chown(top / "15/.main.farmd-snapshot", USER, USER)
+        with pytest.raises(FarmError, match="other users can enter"):
+            await kept.restore()
+
+    asyncio.run(work())
+
+
+def test_no_snapshot_is_removed_through_a_link(top: Path) -> None:
+    (other := top / "etc/.main.farmd-snapshot/other").mkdir(parents=True)
+    kept = snapshot_of(top)
+    plant(top / "15", top / "etc")
+    asyncio.run(make(kept))
+    assert other.is_dir()
+
+
+@pytest.mark.parametrize(("link", "target"), [("15", "etc"), ("15/main", "etc/main")])
+@pytest.mark.parametrize("what", ["cover", "backing", "primary", "image"])
+def test_nothing_is_mounted_through_a_link(top: Path, link: str, target: str, what: str) -> None:
+    directory, config = top / "15/main", config_of(top)
+    image = Image(directory, top / "m")
+    pack(image.point, SIZE, top / "m")
+    plant(top / link, top / target)
+    acts = {
+        "cover": lambda: covers.cover(config, top / "m"),
+        "backing": lambda: covers.open_copies(config, top / "m"),
+        "primary": kernelmounts.BindMounts(image.point, (("", directory),)).mount,
+        "image": image.mount,
+    }
+    with pytest.raises(FarmError, match=f"{top / link} is a symbolic link"):
+        acts[what]()
+    assert os.listdir(top / "etc/main") == ["shadow"]
+
+
+def test_an_image_keeps_the_restrictions_of_its_disk(top: Path) -> None:
+    run("mount", "-o", "remount,nosuid,nodev,noexec", top)
+    image = Image(top / "15/main", top / "m")
+    pack(image.point, SIZE, top / "m")
+    image.mount()
+    assert os.statvfs(top / "15/main").f_flag & HARMLESS == HARMLESS
+
+
+def test_each_directory_of_a_primary_keeps_the_restrictions_of_its_own_disk() -> None:
+    with TwoNodes("our", second="tmpfs") as nodes:
+        one = nodes.one
+        run("mount", "-o", "remount,nosuid,nodev,noexec", one.second)
+        disks = {"data": os.statvfs(one.home).f_flag & HARMLESS, "wal": HARMLESS}
+        assert disks["data"] != HARMLESS
+        begin(nodes)
+        assert all(map(kernelmounts.is_ours, one.places.values()))
+        assert {name: os.statvfs(place).f_flag & HARMLESS for name, place in one.places.items()} == disks
+
+
+@pytest.mark.parametrize("harm", [f"chown {USER} $0", "chmod 666 $0", "mv $0 ../other; ln -s ../other $0"])
+def test_an_image_that_is_not_roots_alone_is_not_used(top: Path, harm: str) -> None:
+    image = Image(top / "15/main", top / "m")
+    pack(image.point, SIZE, top / "m")
+    subprocess.run(["sh", "-ec", harm, IMAGE_FILE], cwd=image.point, check=True)
+    for act in (image.mount, lambda: pack(image.point, SIZE, top / "m"), lambda: unpack(image.point, top / "m")):
+        with pytest.raises(FarmError, match="only root can write"):
+            act()
+
+
+@pytest.mark.parametrize(("link", "target"), [("15", "etc"), ("15/main", "etc/main"), ("15/main", "etc/new")])
+def test_a_users_link_does_not_choose_the_copy(top: Path, link: str, target: str) -> None:
+    plant(top / link, top / target)
+    with pytest.raises(PermissionError, match=f"chown -h root {top / link}"):
+        datafolders.make([str(top / "15/main")])
+    with pytest.raises(FarmError):
+        directories_of([str(top / "15/main")], [], 0)
+    assert os.listdir(top / "etc") == ["main"]
+
+
+def test_a_users_link_leads_only_to_that_users_folders(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(datafolders, "_NO_DATA", ())
+    data, space = top / "15/main", top / "space"
+    space.mkdir()
+    os.chown(space, USER, USER)
+    plant(data / "own", space)
+    plant(data / "roots", "../../etc")
+    assert datafolders.linked([str(data)])[1:] == [str(space)]
+    assert sorted(datafolders.linked([str(data)], trusted_only=False)[1:]) == [str(top / "etc"), str(space)]
+    assert datafolders.make([str(data / "own")]) == [(str(space), False)]
