@@ -141,8 +141,9 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         "mv .data.farmd-trial away; mkdir -p .data.farmd-trial/clone; cd .data.farmd-trial;"
         "ln -s $HOME/roots/file .; ln -s $HOME/roots/file clone",
         "mv .data.farmd-trial away; mkdir .data.farmd-trial; ln -s $HOME/roots .data.farmd-trial/clone",
+        "mv data away; ln -s $HOME/roots data",
     ],
-    ids=["a file", "the folder", "the clone"],
+    ids=["a file", "the folder", "the clone", "the directory"],
 )
 def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
     attack: str, is_late: bool, monkeypatch: pytest.MonkeyPatch
@@ -154,9 +155,10 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
 
     async def two_rounds(_: Path, clones: list[DirectoryClone]) -> int:
         clones[0].copy_changes()
-        if not is_late:
-            act()
-        (data / "file").write_text("the user's")
+        with (data / "file").open("w") as file:
+            if not is_late:
+                act()
+            file.write("the user's")
         clones[0].copy_changes()
         return 0
 

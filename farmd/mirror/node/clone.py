@@ -17,13 +17,12 @@ import stat
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.durable import write_all
 from farmd.base.errors import Refused
-from farmd.base.handles import OpenFd, scoped, through
+from farmd.base.handles import OpenFd, scoped
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.activitylog.ranges import layout
 from farmd.mirror.datapath.beneath import UnlessGone, open_below, open_regular, remove_tree
@@ -36,20 +35,6 @@ _YOUNG_NS = 50_000_000
 """File times are coarse: for this long after a change, a file may change again and keep the same ctime."""
 _RESERVE = 0.05
 """This part of a file system stays free: the mirror has to go on writing there."""
-
-
-@contextmanager
-def private_folder(path: Path) -> Iterator[Path]:
-    """Make a folder that no other user can enter. Raises OSError.
-
-    Gives a path that leads there even if the owner of the folder above renames it. Only this process can use that path.
-    """
-    path.mkdir(mode=0o700)
-    with scoped(os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)) as fd:
-        about = os.fstat(fd)
-        if about.st_uid != os.geteuid() or about.st_mode & 0o077:
-            raise OSError(errno.ESTALE, "somebody has replaced this folder", str(path))
-        yield Path(through(fd))
 
 
 class DirectoryClone:

@@ -28,8 +28,9 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import FarmError, KernelError, reason_and_file
-from farmd.base.handles import scoped
+from farmd.base.handles import scoped, through
 from farmd.base.lineformat import Message, answer_line
+from farmd.base.links import open_folder
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernelmounts import bind, remount
 from farmd.mirror.datapath.native import library
@@ -68,10 +69,10 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     """Set up the sandbox's mounts and loopback, and run the script."""
     script = Path("/tmp/trial")
     try:
-        _set_up_mounts_and_loopback(sandbox)
+        first = _set_up_mounts_and_loopback(sandbox)
         script.write_text(sandbox.script)
         script.chmod(0o755)
-        status, seconds = _run(sandbox, script)
+        status, seconds = _run(sandbox, script, first)
     except FarmError as error:
         return error
     except OSError as error:
@@ -79,23 +80,33 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     return {"status": status, "seconds": round(seconds, 2)}
 
 
-def _set_up_mounts_and_loopback(sandbox: Sandbox) -> None:
+def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
+    """Returns a path that leads to the first clone, whatever users rename."""
     library()  # Load it now: it may lie in a folder that is about to be hidden.
     clones = {Path(path): _open(*place) for path, place in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
     for folder in map(Path, _EMPTY):
         if folder.is_dir() and not folder.is_symlink():
             _empty(folder)
-    for path, clone in clones.items():
-        path.mkdir(parents=True, exist_ok=True)
-        if stat.S_ISBLK(os.fstat(clone).st_mode):
-            mount_device(sandbox.clones[str(path)][0], path)
-        else:
-            bind(Path(f"/proc/self/fd/{clone}"), path)
-            remount(path, read_only=False)
-        os.close(clone)
+    mounted = [_mount(clone, path) for path, clone in clones.items()]
     with socket.socket() as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _UP))
+    return mounted[0]
+
+
+def _mount(clone: int, path: Path) -> Path:
+    """Mount a clone at `path`, writable. Returns a path that keeps leading there. Raises OSError, KernelError."""
+    about = os.fstat(clone)
+    os.close(open_folder(path, make=True))
+    if is_image := stat.S_ISBLK(about.st_mode):
+        mount_device(os.readlink(through(clone)), path)
+    else:
+        bind(Path(through(clone)), path)
+    place = Path(through(open_folder(path)))
+    if not (place.stat().st_dev == about.st_rdev if is_image else os.path.samestat(place.stat(), about)):
+        raise OSError(errno.ESTALE, "somebody has replaced a folder above it", str(path))
+    remount(place, read_only=False)
+    return place
 
 
 def _open(path: str, device: int, inode: int) -> int:
@@ -117,9 +128,8 @@ def _empty(folder: Path) -> None:
             give_owner_and_mode(made, about)
 
 
-def _run(sandbox: Sandbox, script: Path) -> tuple[int, float]:
-    """Run the script. Returns its exit status, and how many seconds it took."""
-    place = next(iter(sandbox.clones))
+def _run(sandbox: Sandbox, script: Path, place: Path) -> tuple[int, float]:
+    """Run the script in `place`, as its owner. Returns its exit status, and how many seconds it took."""
     owner = os.stat(place).st_uid
     try:
         account = pwd.getpwuid(owner)

@@ -28,13 +28,14 @@ from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused
 from farmd.base.handles import scoped, through
 from farmd.base.line import Line
 from farmd.base.lineformat import Message, answer_line, opened, request_line
+from farmd.base.links import open_folder, private_folder
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
-from farmd.mirror.datapath.beneath import remove_tree
+from farmd.mirror.datapath.beneath import UnlessGone, remove_at
 from farmd.mirror.datapath.copystate import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.native import MOST_PIECES
-from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room, private_folder
+from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import Place, Sandbox
 
 _CLONE = "trial"
@@ -181,7 +182,9 @@ async def _round(clones: list[DirectoryClone], nice: int) -> float:
 
 def _throw_away(config: MirrorConfig) -> None:
     for each in config.directories:
-        remove_tree(beside(each, _CLONE))
+        place = beside(each, _CLONE)
+        with UnlessGone(), scoped(open_folder(place.parent)) as above:
+            remove_at(above, os.fsencode(place.name))
 
 
 if __name__ == "__main__":
