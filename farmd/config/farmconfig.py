@@ -7,7 +7,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
@@ -267,11 +268,12 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
     """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`."""
 
-    def is_served(old: Rule) -> bool:
-        first_missing = old.ports.start
+    def gaps(old: Rule) -> Iterator[range]:
+        start = old.ports.start
         for rule in sorted(after.rules, key=lambda rule: rule.port):
-            if (rule.vip, rule.protocol) == (old.vip, old.protocol) and rule.ports.start <= first_missing:
-                first_missing = max(first_missing, rule.ports.stop)
-        return first_missing >= old.ports.stop
+            if (rule.vip, rule.protocol) == (old.vip, old.protocol):
+                yield range(start, min(rule.ports.start, old.ports.stop))
+                start = max(start, rule.ports.stop)
+        yield range(start, old.ports.stop)
 
-    return [old.served_at for old in before.rules if not is_served(old)]
+    return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old in before.rules for gap in gaps(old) if gap]

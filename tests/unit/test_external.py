@@ -113,7 +113,8 @@ def test_people_are_told_what_a_change_stops_to_serve() -> None:
         return given_up(replace(before, rules=(first,)), replace(before, rules=rules))
 
     assert ended(*reversed(halves)) == ended(replace(first, last_port=None, port=1), first) == []
-    assert ended(halves[0]) == ended() == [f"{first.vip}:80-89/tcp"]
+    assert ended() == [f"{first.vip}:80-89/tcp"]
+    assert ended(replace(first, port=81, last_port=84)) == [f"{first.vip}:80/tcp", f"{first.vip}:85-89/tcp"]
 
 
 def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
