@@ -102,6 +102,8 @@ class Filter:
         """Let the filter use `config` now. Only call it while no engine serves by another configuration."""
         self.stage(config, hash_key, interfaces)
         self.generations.publish(config_id(config, hash_key))
+        # The former tables may have the same id. A new engine then takes them for the newer ones, and publishes them.
+        self.generations.update_interfaces(tables.encode(config, hash_key, choose(config, interfaces)))
 
     def stage(
         self,

@@ -141,6 +141,16 @@ def test_a_restart_keeps_everything(fresh: Rig) -> None:
     again.close()
 
 
+def test_a_new_engine_does_not_bring_back_the_former_mac_address(fresh: Rig) -> None:
+    """The address changed while neither farmd nor its engine ran. The node then took its share, and answered nobody."""
+    moved = replace(fresh.facts, mac=bytes.fromhex("02fa000000aa"))
+    made = fresh.run(Filter.attach, fresh.config, KEY, [moved])
+    made.generations.publish(made.generations.active)
+    with Map.get(fresh.pin_dir / "tables") as tables, tables.memory() as both:
+        assert both.find(fresh.facts.mac) == -1
+    made.close()
+
+
 def test_no_frame_passes_unfiltered_while_farmd_restarts(fresh: Rig) -> None:
     """Frames without a rule are dropped and counted: every one, through ten restarts."""
     fresh.node.ip("addr add 10.77.0.11/24 dev eth0")

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -19,6 +19,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.line import Line
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine import unattended
+from farmd.cluster.engine.announcer import Whereabouts
 from farmd.cluster.engine.process import Engine
 from farmd.cluster.engine.transport import Transport
 from farmd.cluster.protocol.commands import NodeStatus
@@ -271,12 +272,34 @@ def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.Monk
                 assert way.call_count <= 64
             return watch.lacks_vip
 
-        watch.vips = vips
+        watch.expected = Whereabouts(tuple(vips), (), None)
         assert not lacks_after(3)
         there.remove(vips[-1])
         assert lacks_after(8)
         there.add(vips[-1])
         assert not lacks_after(1)
+
+    asyncio.run(scene())
+
+
+def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daemon_runs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The filter hands their frames to the old address, so the kernel drops them."""
+    macs, server, tell = {"eth0": b"first!"}, Mock(is_called=True), Mock()
+    monkeypatch.setattr(unattended, "own_macs", lambda _: dict(macs))
+
+    async def scene() -> None:
+        watch = unattended.Unattended(server, MagicMock(), NodeId(0), {}, Mock(), Mock(), tell)
+        watch.expected = Whereabouts((), ("eth0",), None)
+        macs["eth0"] = b"second"
+        watch._look_again()
+        server.is_called = False
+        watch._deputize()
+        tell.assert_not_called()
+        macs["eth0"] = b"third!"
+        watch._look_again()
+        assert "eth0 has another MAC address" in tell.call_args.args[0].text
 
     asyncio.run(scene())
 

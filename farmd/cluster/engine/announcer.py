@@ -56,7 +56,7 @@ class Announcer:
     def __init__(self, places: Whereabouts, may: Callable[[], bool], speaks: Callable[[], bool]) -> None:
         """`may`: whether this node serves, else it sends nothing; `speaks`: whether it speaks for the whole farm."""
         self._places = places
-        self._own_macs = _own_macs(places)
+        self._own_macs = own_macs(places)
         """This node's MAC addresses when it last announced the VIPs, or when the engine started."""
         self._may = may
         self._speaks = speaks
@@ -72,7 +72,7 @@ class Announcer:
         Without a virtual MAC, a node announces itself if it got another MAC address while its daemon was away.
         """
         has_moved = places.virtual_mac not in (None, self._places.virtual_mac)
-        has_moved |= places.virtual_mac is None and _own_macs(self._places) != self._own_macs
+        has_moved |= places.virtual_mac is None and own_macs(self._places) != self._own_macs
         news, self._places = places != self._places, places
         if has_moved or (news and self._speaks()):
             self.announce()
@@ -88,7 +88,7 @@ class Announcer:
     def announce(self) -> None:
         """Begin the rounds again, and return at once."""
         self._cancel()
-        self._own_macs = _own_macs(self._places)
+        self._own_macs = own_macs(self._places)
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
     def obey(self, told: Mapping[str, Any]) -> None:
@@ -148,13 +148,14 @@ def open_wire() -> socket.socket:
     return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
 
 
-def _own_macs(places: Whereabouts) -> dict[str, bytes]:
+def own_macs(places: Whereabouts) -> dict[str, bytes]:
+    """The MAC address of each service interface now."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
         return {name: mac_of(name, ask) for name in places.interfaces}
 
 
 def announcements(places: Whereabouts) -> Iterator[tuple[str, bytes]]:
     """Every (interface, frame) of one round; interfaces that are gone are left out."""
-    for name, own in _own_macs(places).items():
+    for name, own in own_macs(places).items():
         for vip in places.vips if any(own) else ():
             yield name, neighbour.announcement(places.virtual_mac or own, vip, own)

@@ -337,7 +337,7 @@ class Engine:
                 self._announcer.obey(arguments)
             case "service":
                 self._announcer.configure(places := Whereabouts.of(arguments))
-                self._service.names, self._unattended.vips = places.interfaces, places.vips
+                self._service.names, self._unattended.expected = places.interfaces, places
                 if self._directed is not None:
                     self._directed.configure(arguments["interfaces"])
             case _:

@@ -10,6 +10,7 @@ before.
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
+The same holds if an interface gets another MAC address: only a daemon tells the filter of that.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
 Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Protocol
@@ -27,6 +28,7 @@ from typing import Any, Protocol
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
 from farmd.base.line import LineServer
+from farmd.cluster.engine.announcer import Whereabouts, own_macs
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.engineconfig import EngineConfig
 from farmd.cluster.engine.lateundo import LATE_NS, should_step_aside
@@ -88,6 +90,9 @@ class Unattended:
         """Those of `_vips` that were not on this host at their last turn."""
         self._seen: set[Address] = set()
         """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
+        self._places = Whereabouts((), (), None)
+        self._macs: dict[str, bytes] = {}
+        """The MAC addresses of the service interfaces, at the last look at which a daemon was connected."""
         self._missed = 0
         """At how many looks in a row one of them was gone although a daemon was there."""
         self._undo_due_ns: int | None = None
@@ -112,13 +117,13 @@ class Unattended:
         return self.lacks_vip or self._steps_aside
 
     @property
-    def vips(self) -> Collection[Address]:
-        """The VIPs that the last daemon has put on this host. A VIP that is newer is no reason to move clients."""
-        return self._vips
+    def expected(self) -> Whereabouts:
+        """What the last daemon has set up on this host. A VIP that is newer is no reason to move clients."""
+        return self._places
 
-    @vips.setter
-    def vips(self, vips: Collection[Address]) -> None:
-        self._vips = deque(vips)
+    @expected.setter
+    def expected(self, told: Whereabouts) -> None:
+        self._places, self._vips = told, deque(told.vips)
         self._look_again()  # At once, or a VIP might vanish before the engine has ever seen it.
 
     def watch(self) -> None:
@@ -143,6 +148,7 @@ class Unattended:
         self._look = asyncio.get_running_loop().call_later(_LOOK_S, self._look_again)
         with suppress(OSError, KernelError):  # A look that fails finds nothing.
             self._miss_vips()
+            self._compare_macs()
         self._look_at_undo()
 
     def _look_at_undo(self) -> None:
@@ -171,6 +177,13 @@ class Unattended:
             self._begin(f", and VIP {gone[0]} has vanished from this host")
         # As for the daemon, a VIP that has only lost its route does not make the node unfit.
         self._missed = self._missed + 1 if not self._is_alone and lost and lost - places().keys() else 0
+
+    def _compare_macs(self) -> None:
+        macs = own_macs(self._places)
+        if self._server.is_called:
+            self._macs = macs
+        elif self._is_alone and (changed := [name for name, mac in macs.items() if self._macs.get(name, mac) != mac]):
+            self._begin(f", and {changed[0]} has another MAC address")
 
     def _doubt(self) -> None:
         if self._server.is_called:
