@@ -16,7 +16,7 @@ from farmd.base.phrases import counted
 from farmd.base.waiting import is_set_within, to_next
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
-from farmd.config.farmconfig import Delivery, FarmConfig
+from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
 from farmd.config.mirrorfile import MODULE_KEYS, MirrorConfig
 from farmd.daemon.checkpoint import ApplicationCheckpoint
@@ -26,12 +26,11 @@ from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.mirrorstart import MirrorStarter
 from farmd.daemon.moduleplan import undecided
-from farmd.daemon.pairclients import PairClients, rule_book
+from farmd.daemon.pairclients import PairClients
 from farmd.daemon.pairfitness import PairFitness
 from farmd.daemon.strays import StraySweep
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
-from farmd.host.waking import wake
 from farmd.mirror.connection.keys import make_from_farm
 from farmd.model.answers import ProblemData
 from farmd.model.hindrance import Hindrance
@@ -95,7 +94,7 @@ class MirrorModule:
             is_fenced=config.filters,
         )
         self.fitness = PairFitness(keeper.config, mirrors, nodes, self._peer.name, tell)
-        self._clients = PairClients(keeper.config.name, self._peer.name, nodes)
+        self._clients = PairClients(config, keeper.config.name, self._peer.name, nodes, filter_)
         self._news = asyncio.Event()
         self._checkpoint = ApplicationCheckpoint(keeper.config.services, self.wake)
         self._shall_leave = False
@@ -181,7 +180,7 @@ class MirrorModule:
             await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
         beside = [asyncio.create_task(self.fitness.run(lambda: self._seen.copy.role), name=f"fitness of {name}")]
-        if self._config.delivery is Delivery.DIRECTED:
+        if self._filter is not None:
             beside.append(asyncio.create_task(self._clients.run(self.is_standby), name=f"clients of {name}"))
         try:
             while True:
@@ -346,13 +345,8 @@ class MirrorModule:
         before, self._had_clients = self._had_clients, bool(report.planes[self._group].own)
         if self._filter is None or before is not False or not self._had_clients:
             return
-        found = self._clients.take().union(
-            await asyncio.to_thread(self._filter.take_connections, rule_book(self._config, self._keeper.config.name))
-        )
-        for one in found:
-            wake(one.client, one.client_port, one.vip, one.vip_port)
-        if found:
-            self._tell("module.clients_woken", f"asks {counted(len(found), 'waiting client')} to connect again")
+        if count := await self._clients.wake_all():
+            self._tell("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
 
     def _copy_of(self, status: Mapping[str, Any]) -> CopySeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Delivery `directed`: which clients the other node of a mirror's module has.
+"""The clients that a mirror's module had on the other node, or before a reboot. After a takeover they are woken.
 
-The switch brings the clients' frames to the primary only, and a client that waits for a slow answer sends nothing. So
-the secondary asks the primary every few seconds. After a takeover it can then tell all clients to connect again.
+The filter notes the connections that it sees. But in delivery `directed` the switch brings the clients' frames to the
+primary only, so there the secondary asks the primary every few seconds.
+
+farmd saves what it knows when it ends. Otherwise: 1. All servers reboot, and the primary loses its lease first. 2. The
+fence drops the database's goodbye. 3. After the boot nobody knows the clients, and they wait for hours.
 """
 
 from __future__ import annotations
@@ -12,12 +15,16 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from ipaddress import ip_address
 
+from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError
+from farmd.base.patience import PatientWriter
 from farmd.base.waiting import to_next
 from farmd.client import module_path
-from farmd.config.farmconfig import FarmConfig
+from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.clusternodes import ClusterNodes
+from farmd.filter.control import Filter
 from farmd.host import sockets
+from farmd.host.waking import wake
 from farmd.model.answers import ModuleClients
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 
@@ -25,36 +32,55 @@ _ASK_S = 3.0
 
 
 class PairClients:
-    """The clients of one module, as the peer last reported them."""
+    """The clients of one module, which may wait for a server that has forgotten them."""
 
-    def __init__(self, module: str, peer: str, nodes: ClusterNodes) -> None:
+    def __init__(self, config: FarmConfig, module: str, peer: str, nodes: ClusterNodes, filter_: Filter | None) -> None:
         self._path = f"{module_path(module)}/clients"
         self._peer, self._nodes = peer, nodes
+        self._config, self._book, self._filter = config, rule_book(config, module), filter_
+        self._file = config.state_dir / f"clients-of-{module}"
         self._known: frozenset[ClientConnection] = frozenset()
 
     async def run(self, is_standby: Callable[[], bool]) -> None:
-        """Ask as long as the other node is primary."""
-        while True:
-            if is_standby():
-                with suppress(FarmError, ValueError):  # On failure, keep the last answer.
-                    await self.ask()
-            await asyncio.sleep(to_next(_ASK_S))
+        """Keep the clients in mind until cancelled, and then save them."""
+        with suppress(OSError, ValueError):
+            self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
+        try:
+            while True:
+                if self._config.delivery is Delivery.DIRECTED and is_standby():
+                    with suppress(FarmError, ValueError):  # On failure, keep the last answer.
+                        await self.ask()
+                await asyncio.sleep(to_next(_ASK_S))
+        finally:
+            with suppress(FarmError, OSError):
+                self._save()
+
+    def _save(self) -> None:
+        here = _here(sockets.connections(self._config.vips), self._book)
+        text = "\n".join(map(_text, here or self._take()))
+        PatientWriter().do(lambda: replace_file(self._file, text.encode()) if text else self._file.unlink())
 
     async def ask(self) -> None:
         """Ask the peer once. Raises FarmError."""
         said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
         self._known = frozenset(map(_parse, said.data["clients"]))
 
-    def take(self) -> frozenset[ClientConnection]:
-        """Return the peer's clients and forget them: this node has taken over."""
+    async def wake_all(self) -> int:
+        """This node has taken over: ask the clients to connect again, and forget them. Returns how many there were."""
+        found = await asyncio.to_thread(self._take)
+        for one in found:
+            wake(one.client, one.client_port, one.vip, one.vip_port)
+        return len(found)
+
+    def _take(self) -> frozenset[ClientConnection]:
         known, self._known = self._known, frozenset()
-        return known
+        return known.union(() if self._filter is None else self._filter.take_connections(self._book))
 
 
 async def clients_here(config: FarmConfig, module: str) -> ModuleClients:
     """The module's connections on this node. Raises KernelError."""
     found = await asyncio.to_thread(sockets.connections, config.vips)
-    return ModuleClients(clients=_texts(found, rule_book(config, module)))
+    return ModuleClients(clients=[*map(_text, _here(found, rule_book(config, module)))])
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:
@@ -62,12 +88,16 @@ def rule_book(config: FarmConfig, module: str) -> RuleBook:
     return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
 
 
-def _texts(found: Collection[sockets.Connection], book: RuleBook) -> list[str]:
+def _here(found: Collection[sockets.Connection], book: RuleBook) -> list[ClientConnection]:
     return [
-        f"{one.client} {one.cport} {one.vip} {one.vport}"
+        ClientConnection(one.client, one.cport, one.vip, one.vport)
         for one in found
         if not one.lingering and book.find(one.vip, Protocol.TCP, one.vport) is not None
     ]
+
+
+def _text(one: ClientConnection) -> str:
+    return f"{one.client} {one.client_port} {one.vip} {one.vip_port}"
 
 
 def _parse(text: str) -> ClientConnection:

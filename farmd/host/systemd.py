@@ -172,7 +172,7 @@ async def _written(invocation: str, lines: int) -> str:
 async def override(unit: str, settings: Mapping[str, str], after: str = "") -> None:
     """Add `settings` to the [Service] section of a unit until the next boot. Raises KernelError.
 
-    When the server shuts down, the unit stops before the unit `after`.
+    When the server shuts down, the unit stops before the units `after`.
     """
     # An Exec line adds to the unit's own commands, unless an empty line clears them first.
     lines = [

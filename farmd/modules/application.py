@@ -81,7 +81,8 @@ class ApplicationRunner:
             # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
             # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
             its = {"Restart": "no", **settings.get(unit, {})}
-            await systemd.override(unit, its, f"farm-mirror@{self._config.name}.service")
+            # At a shutdown it needs its files to the end, and the lease to say goodbye to its clients.
+            await systemd.override(unit, its, f"farm-mirror@{self._config.name}.service farm-engine.service")
 
     async def start_services(self) -> None:
         """Start those that do not run yet. Their checks tell what does not start."""

@@ -209,8 +209,11 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     broken = next((one for one in reversed(there) if one.kind in (*_FOR_GOOD, *MIRROR_ENDS) and one.cause), None)
     if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
         broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
+    led_ms, starts = _last_led(own), _starts_since_served(draft, moments)
     if lost:
         cause = _why_lost(replace(draft, nodes=lost), moments)
+    elif node in starts and led_ms is None:  # Whatever ended the last primary, this node was down or new meanwhile.
+        return _cold_start(draft, starts, served)
     elif orders:
         cause = f"{orders[-1].data.get('by', 'somebody')} ordered it"
     elif broken is not None:
@@ -218,14 +221,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     else:
         said = next((one.cause for one in own if one.cause), "its node gave it up")
         cause = _why_left(draft, moments, {*said.split(), *(one.node for one in there)}) or said
-        shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
-        # A node served the module until then, so earlier starts of servers do not count.
-        left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
-        starts = {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
-        if (led_ms := _last_led(own)) is not None:  # The module had a primary after this server's start.
-            since_ms = since_ms if since_ms < draft.began_ms else min(since_ms, led_ms)
-        elif node in starts and cause == said:
-            return _cold_start(draft, starts, served)
+        if led_ms is not None and since_ms >= draft.began_ms:
+            since_ms = min(since_ms, led_ms)
     text = f"{draft.module} moved to {node}, because {cause}."
     if served is None:
         return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
@@ -233,6 +230,13 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     was_idle = any((one.node, one.module, one.kind) == (node, draft.module, "module.asks") for one in before)
     text += f" Clients waited {outage(waited_ms, is_longer=not lost and (was_idle or is_noticed_late(broken)))}."
     return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
+
+
+def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
+    """When servers were switched on, for those that were after the module was last known to be served."""
+    shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
+    left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
+    return {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
 
 
 def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:

@@ -118,7 +118,9 @@ def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> 
     checks = tuple(replace(one, family="proc") for one in service_checks(["mariadb"]))
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("cache",), checks=checks)
     asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None).prepare())
-    assert found == dict.fromkeys(("cache", "mariadb"), ({"Restart": "no"}, "farm-mirror@db.service"))
+    assert found == dict.fromkeys(
+        ("cache", "mariadb"), ({"Restart": "no"}, "farm-mirror@db.service farm-engine.service")
+    )
 
 
 def test_a_script_runs_also_when_systemd_reads_its_units_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,7 +24,7 @@ from farmd.daemon.mirrors import Mirrors
 from farmd.daemon.mirrorstart import MirrorStarter
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.moduleproblems import module_problems
-from farmd.daemon.pairclients import clients_here
+from farmd.daemon.pairclients import PairClients, clients_here
 from farmd.daemon.part import PartStatus
 from farmd.daemon.shares import owner_weights
 from farmd.host.sockets import Connection, SocketState
@@ -249,9 +249,9 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     elsewhere = replace(waits, vport=9999)
     monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: [waits, elsewhere])
     told: list[tuple[object, ...]] = []
-    monkeypatch.setattr("farmd.daemon.mirrormodule.wake", lambda *who: told.append(who))
+    monkeypatch.setattr("farmd.daemon.pairclients.wake", lambda *who: told.append(who))
     module = module_with(AsyncMock(on_news={}), MagicMock(), AsyncMock())
-    module._filter = MagicMock(take_connections=lambda _: [])
+    module._filter = module._clients._filter = MagicMock(take_connections=lambda _: [])
     nodes = module._clients._nodes = AsyncMock()
 
     async def story() -> None:
@@ -263,6 +263,30 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
 
     asyncio.run(story())
     assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
+
+
+def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, told = replace(farms.config(), state_dir=tmp_path), list[tuple[object, ...]]()
+    port = config.rules[2].ports[0]
+    open_here = [Connection(farms.VIP4, port, ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)]
+    monkeypatch.setattr("farmd.daemon.pairclients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.pairclients.wake", lambda *who: told.append(who))
+
+    async def life(*, takes_over: bool) -> None:
+        clients = PairClients(config, "heavy", "node2", AsyncMock(), None)
+        running = asyncio.create_task(clients.run(lambda: False))
+        await asyncio.sleep(0)
+        if takes_over:
+            await clients.wake_all()
+        running.cancel()
+
+    asyncio.run(life(takes_over=False))
+    open_here.clear()
+    for _ in range(2):
+        asyncio.run(life(takes_over=True))
+    assert told == [(ip_address("10.77.0.201"), 50000, farms.VIP4, port)]
 
 
 def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:

@@ -517,6 +517,14 @@ def test_a_takeover_after_a_power_cut_of_all_servers_says_so_and_not_that_one_wa
     assert told.cause == "node2 had lost power or was rebooted"
 
 
+def test_after_a_reboot_of_all_servers_the_shutdown_is_not_told_as_a_crash() -> None:
+    book, moments = hear("node2", TAKEN_AGAIN)
+    ended = event(1, 0, "mirror.process.lost", mirror="web", cause="the process of mirror web ended")
+    before = [*moments_of("node1", [ended, BOOTED], NAMES), *moments_of("node2", [BOOTED], NAMES)]
+
+    assert tell(book.drafts[0], [*before, *moments]).cause == "node1 and node2 had lost power or were rebooted"
+
+
 def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd() -> None:
     taken = [
         event(12, 54_000, "module.takes_over", module="web", cause="nobody serves it", unserved_ms=5_000),
