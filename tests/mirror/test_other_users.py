@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -119,6 +120,31 @@ def test_a_snapshot_whose_folder_is_the_users_is_not_restored(top: Path) -> None
             await kept.restore()
 
     asyncio.run(work())
+
+
+def test_a_restore_follows_no_link_that_comes_while_it_copies(top: Path) -> None:
+    """A process that is older than the cover can still change the copy."""
+    (top / "15/main/base").mkdir()
+    (top / "15/main/base/planted").write_text("the user's")
+    kept, execute = snapshot_of(top), subprocess.run
+
+    def swapped(command: list[str], **options: Any) -> Any:
+        plant(top / "15/main/base", top / "etc/main")
+        return execute(["cp", "-a", f"{command[-2]}/base/planted", f"{command[-1]}base/planted"], **options)
+
+    async def work() -> None:
+        await make(kept)
+        with patch.object(subprocess, "run", swapped), pytest.raises(FarmError, match="symbolic links"):
+            await kept.restore()
+
+    asyncio.run(work())
+    assert os.listdir(top / "etc/main") == ["shadow"]
+
+
+def test_a_folder_of_roots_that_got_the_snapshots_name_is_not_removed(top: Path) -> None:
+    (top / "etc/main").rename(top / "15/.main.farmd-snapshot")
+    asyncio.run(make(snapshot_of(top)))
+    assert (top / "15/.main.farmd-snapshot/shadow").read_text() == "secret"
 
 
 def test_no_snapshot_is_removed_through_a_link(top: Path) -> None:

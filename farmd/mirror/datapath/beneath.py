@@ -20,6 +20,7 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.handles import OpenFd, scoped
+from farmd.base.links import open_folder
 from farmd.mirror.datapath.native import checked, library
 
 _HEAD = struct.Struct("=Ii")
@@ -155,6 +156,20 @@ def remove_tree(path: Path) -> None:
     """`remove_at` for a path. Raises OSError, but not if nothing is there."""
     with UnlessGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
         remove_at(folder, os.fsencode(path.name))
+
+
+def remove_private(path: Path, inside: str) -> None:
+    """Remove a `private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
+
+    Any other folder stays: the owner of the folder above may have given this name to one of root's.
+    """
+    with UnlessGone(), scoped(open_folder(path.parent)) as above:
+        if _unlinked(above, name := os.fsencode(path.name)):
+            return
+        with scoped(open_below(above, name, os.O_RDONLY | os.O_DIRECTORY)) as folder:
+            if set(os.listdir(folder)) <= {inside}:
+                remove_at(folder, os.fsencode(inside))
+                os.rmdir(name, dir_fd=above)
 
 
 def remove_at(folder: int, name: bytes) -> None:

@@ -17,14 +17,15 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from itertools import takewhile
 from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.errors import KernelError
-from farmd.base.handles import scoped, through
+from farmd.base.handles import scoped, through, through_for_others
 from farmd.base.links import open_folder
 from farmd.base.mounttable import Mount, MountTable
 
@@ -34,6 +35,8 @@ COVER = "farmd-cover"
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
 _NEW_MOUNTS, _AT_FDCWD, _CLONE, _BY_DESCRIPTORS, _EMPTY_PATH = 0x20000, -100, 1, 0x44, 0x1000
+_NO_LINKS = 0x200000
+"""MOUNT_ATTR_NOSYMFOLLOW, since Linux 5.14."""
 
 
 class BindMounts:
@@ -140,6 +143,19 @@ def _bind(source: Path, directory: Path, flags: int) -> None:
         attributes = struct.pack("=4Q", flags, 0, 0, 0)
         libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
         _attach(fd, directory)
+
+
+@contextmanager
+def without_links(directory: Path) -> Iterator[Path]:
+    """A path to `directory` below which the kernel follows no symbolic link, also for child processes. Raises OSError.
+
+    A user's process may have kept its way to a covered copy. It could then put a link in the place of a folder while
+    root copies files into that folder.
+    """
+    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(directory), _CLONE | os.O_CLOEXEC)):
+        attributes = struct.pack("=4Q", _NO_LINKS, 0, 0, 0)
+        libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
+        yield Path(through_for_others(fd))
 
 
 def remount(directory: Path, *, read_only: bool) -> None:

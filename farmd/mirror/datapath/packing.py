@@ -28,6 +28,7 @@ from farmd.base.walk import names_below
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
+from farmd.mirror.datapath.kernelmounts import without_links
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""
@@ -74,7 +75,8 @@ def unpack(backing: Path, folder: Path) -> None:
         _check_room(inside, backing)
         replace_file(folder / UNPACKING, b"")
         try:
-            _copy(inside, backing)
+            with without_links(backing) as target:
+                _copy(inside, target)
         except (FarmError, OSError):
             _remove_copies(backing, folder)
             raise
@@ -100,7 +102,8 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
     with _opened(file) as inside:
         (inside / _LOST).rmdir()  # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
         _check_room(backing, inside)
-        _copy(backing, inside)
+        with without_links(backing) as source:
+            _copy(source, inside)
     os.fsync(file)
 
 

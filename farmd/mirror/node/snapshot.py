@@ -33,13 +33,14 @@ from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
-from farmd.base.links import open_folder, private_folder
+from farmd.base.links import private_folder
 from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.mirror.datapath.beneath import remove_at, remove_tree, sync_file_system
+from farmd.mirror.datapath.beneath import remove_private, remove_tree, sync_file_system
 from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.filesystem import SEE_LOG
+from farmd.mirror.datapath.kernelmounts import without_links
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
@@ -186,7 +187,7 @@ class CopySnapshot:
                     if each.own_mount or not can_share(files := stack.enter_context(private_folder(place)) / _FILES):
                         self._remove()
                         return
-                    share_tree(backing(self._folder, each), files)
+                    share_tree(stack.enter_context(without_links(backing(self._folder, each))), files)
                     made.append(files)
                 replace_file(self._fingerprint, _fingerprint(made))
             replace_file(self._path, encode_slot(record, 0))
@@ -224,8 +225,8 @@ class CopySnapshot:
         self._fingerprint.unlink(missing_ok=True)
         self._is_damaged, self.lost = False, ""
         for place in self._places:
-            with suppress(OSError), scoped(open_folder(place.parent)) as above:
-                remove_at(above, os.fsencode(place.name))
+            with suppress(OSError):
+                remove_private(place, _FILES)
 
     def _restore(self) -> None:
         with ExitStack() as stack:
@@ -238,8 +239,9 @@ class CopySnapshot:
             for each, source in zip(self._config.directories, sources, strict=True):
                 target = backing(self._folder, each)
                 try:
-                    _clear_names(source, target)
-                    share_tree(source, target, or_copy=True)
+                    with without_links(target) as place:
+                        _clear_names(source, place)
+                        share_tree(source, place, or_copy=True)
                 except OSError as error:
                     raise _not_restored(each.path, error) from error
                 _make_equal(source, target, each.exclude)

@@ -28,9 +28,9 @@ from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, Refused
 from farmd.base.handles import scoped, through
 from farmd.base.line import Line
 from farmd.base.lineformat import Message, answer_line, opened, request_line
-from farmd.base.links import open_folder, private_folder
+from farmd.base.links import private_folder
 from farmd.config.mirrorfile import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
-from farmd.mirror.datapath.beneath import UnlessGone, remove_at
+from farmd.mirror.datapath.beneath import remove_private
 from farmd.mirror.datapath.copystate import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
@@ -38,7 +38,7 @@ from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import Place, Sandbox
 
-_CLONE = "trial"
+_CLONE, _INSIDE = "trial", "clone"
 _MOST_CHARACTERS = 300
 """The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
@@ -87,7 +87,7 @@ def _try(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
     with ExitStack() as held:
         clones = [
             (ImageClone if each.image_bytes else DirectoryClone)(
-                backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / "clone"
+                backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / _INSIDE
             )
             for each in config.directories
         ]
@@ -182,9 +182,7 @@ async def _round(clones: list[DirectoryClone], nice: int) -> float:
 
 def _throw_away(config: MirrorConfig) -> None:
     for each in config.directories:
-        place = beside(each, _CLONE)
-        with UnlessGone(), scoped(open_folder(place.parent)) as above:
-            remove_at(above, os.fsencode(place.name))
+        remove_private(beside(each, _CLONE), _INSIDE)
 
 
 if __name__ == "__main__":
