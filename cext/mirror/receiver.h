@@ -75,7 +75,7 @@ struct receiver {
 int fids_start(struct receiver *receiver);
 void fids_free(struct receiver *receiver);
 struct bound_inode *fid_find(struct receiver *receiver, uint64_t fid);
-// Gives the inode of `fd` a fid. Takes `fd` over. `data`: it is open for reading and writing.
+// Gives the inode of `fd` a fid. Takes `fd` over. `writable`: it is open for reading and writing.
 int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool writable);
 void fid_drop(struct receiver *receiver, uint64_t fid);
 void fid_close(struct receiver *receiver, struct bound_inode *inode); // from now on it is opened by its handle

@@ -41,14 +41,17 @@ def open_folder(path: Path, *, make: bool = False) -> int:
 
 
 @contextmanager
-def private_folder(path: Path, *, is_new: bool = True) -> Iterator[Path]:
-    """A folder that no other user can enter. `is_new`: make it. Raises OSError.
+def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
+    """A folder that no other user can enter. Without `make` it must exist. Raises OSError.
 
     Gives a path that leads to this folder even if the owner of the folder above renames or replaces it.
     """
-    if is_new:
+    if make:
         with scoped(open_folder(path.parent)) as above:
-            os.mkdir(path.name, 0o700, dir_fd=above)
+            try:
+                os.mkdir(path.name, 0o700, dir_fd=above)
+            except FileExistsError as error:
+                raise OSError(errno.EEXIST, "farmd needs this name: move what has it away", str(path)) from error
     with scoped(open_folder(path)) as fd:
         about = os.fstat(fd)
         if about.st_uid != os.geteuid() or about.st_mode & 0o077:

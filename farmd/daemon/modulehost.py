@@ -254,7 +254,7 @@ class ModuleHost(Part):
         return [self._data(keeper) for keeper in self._keepers.values()]
 
     async def _roles_known(self) -> None:
-        """Let a farmd that has just started ask its mirrors. Else it would say that a primary waits, which serves."""
+        """Just after farmd's start, wait until the mirrors have answered. Else a serving primary shows as waiting."""
         for name in self._pairs.keys() - self._early:
             keeper, pair = self._keepers[name], self._pairs[name]
             while time.monotonic() < self._waits_until_s:

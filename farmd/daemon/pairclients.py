@@ -45,6 +45,7 @@ class PairClients:
         """Keep the clients in mind until cancelled, and then save them."""
         with suppress(OSError, ValueError):
             self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
+            PatientWriter().do(self._file.unlink)
         try:
             while True:
                 if self._config.delivery is Delivery.DIRECTED and is_standby():
@@ -57,8 +58,8 @@ class PairClients:
 
     def _save(self) -> None:
         here = _here(sockets.connections(self._config.vips), self._book)
-        text = "\n".join(map(_text, here or self._take()))
-        PatientWriter().do(lambda: replace_file(self._file, text.encode()) if text else self._file.unlink())
+        if text := "\n".join(map(_text, here or self._take())):
+            PatientWriter().do(lambda: replace_file(self._file, text.encode()))
 
     async def ask(self) -> None:
         """Ask the peer once. Raises FarmError."""

@@ -67,11 +67,11 @@ class Registers(Part):
         if await asyncio.to_thread(self._write_places):
             with suppress(FarmError):  # The running process has another address or version.
                 await self._launcher.end(self._program)
-        filling = asyncio.create_task(self._fill_disk(), name="registers of a new disk")
+        filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
         try:
             while True:
                 if filling.done():  # Check again: this server may have become a voter since.
-                    filling = asyncio.create_task(self._fill_disk(), name="registers of a new disk")
+                    filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
                 if await refusal(self._address, REGISTER_PORT, _LOOK_S) is not None:
                     try:
                         await self._launcher.start(self._program)
@@ -120,7 +120,7 @@ class Registers(Part):
             return self._uncopied.read_text() == old
         return False
 
-    async def _fill_disk(self) -> None:
+    async def _catch_up(self) -> None:
         """If this disk is new, copy all registers to it. Also make up for a copy that failed when voters changed."""
         with suppress(OSError, ValueError):  # Tried again soon.
             if await asyncio.to_thread(self._uncopied.exists) and await self._copied(CopyRegisters(random_bits)):

@@ -102,7 +102,7 @@ class Filter:
         """Let the filter use `config` now. Only call it while no engine serves by another configuration."""
         self.stage(config, hash_key, interfaces)
         self.generations.publish(config_id(config, hash_key))
-        # The former tables may have the same id. A new engine then takes them for the newer ones, and publishes them.
+        # Update the inactive tables, too. If they have the same id, a new engine takes them for newer ones.
         self.generations.update_interfaces(tables.encode(config, hash_key, choose(config, interfaces)))
 
     def stage(

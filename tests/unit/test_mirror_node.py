@@ -309,8 +309,8 @@ def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
 @pytest.mark.parametrize("is_complete", [False, True])
 def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is_complete: bool) -> None:
     kept = tmp_path / ".data.farmd-snapshot"
-    kept.mkdir()
-    (kept / "file").write_text("old")
+    (kept / "files").mkdir(parents=True)
+    (kept / "files/file").write_text("old")
     if is_complete:
         (tmp_path / "snapshot").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
 

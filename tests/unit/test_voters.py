@@ -165,7 +165,7 @@ def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
         assert await _daemon_part(folder, unreachable).before_roll(*first), "the roll's write may have failed"
         assert not await _daemon_part(folder, unreachable).before_roll(*second)
         async with _running(folder, *ALL) as places:
-            await _daemon_part(folder, places)._fill_disk()
+            await _daemon_part(folder, places)._catch_up()
         assert await _daemon_part(folder, unreachable).before_roll(*second)
 
     asyncio.run(life())

@@ -38,7 +38,7 @@ from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
 from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
 
 _log = logging.getLogger(__name__)
-_MOST_FREEZES = 8
+_MOST_FREEZE_FACTOR = 8
 """The last pass gets at most so many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
 ANSWER_S = 30.0
 _QUICK_S = 0.25
@@ -236,7 +236,7 @@ class Resync:
                 counters, found = await self._copying_pass(work, 0)
         except TimeoutError as error:
             cause = f"its last pass took longer than {self._last_pass_s:g} s, for which changes may be frozen"
-            self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZES * self.config.freeze_s)
+            self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
             again = f"It is tried again, and may then freeze changes for {self._last_pass_s:g} s"
             again += f". If it never ends, {WRITE_LESS}"
             room = f"See that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"

@@ -176,7 +176,7 @@ class CopySnapshot:
     def _opened(self) -> Iterator[list[Path]]:
         """For each directory, a path to the snapshot's files that no other user can redirect. Raises OSError."""
         with ExitStack() as stack:
-            yield [stack.enter_context(private_folder(place, is_new=False)) / _FILES for place in self._places]
+            yield [stack.enter_context(private_folder(place, make=False)) / _FILES for place in self._places]
 
     def _make(self, record: MirrorRecord) -> None:
         self._remove()

@@ -174,7 +174,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     `is_log`: the activity log cannot be written. Then a primary without such a peer steps down.
     """
     text = f"the disk of this copy failed: {cause}"
-    if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED and not state.is_peer_unwritable:
+    if state.phase is MirrorPhase.PRIMARY and state.can_peer_take_over:
         state.set_gate(AckGate.CLOSED)
         state.out.append(StopServing(when_idle=False))
         # Tell the peer first: the record may be on the disk that failed.

@@ -100,8 +100,7 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
     elif hung and not state.disk_hangs:
         state.publish(MirrorEventType.DISK_ANSWERS, "this node's disk answers again")
     if state.resign_order is None:
-        is_peer_fit = state.peer_sync is PeerSync.SYNCED and not state.is_peer_unwritable
-        is_due = event.is_overdue and is_peer_fit and state.record.claim is None
+        is_due = event.is_overdue and state.can_peer_take_over and state.record.claim is None
     else:
         is_due = event.is_overdue or state.resign_order.force
     if state.disk_hangs and is_due:

@@ -201,6 +201,11 @@ class MirrorState:
     """When a primary with suspended I/O steps down, unless the arbiter answers or a resync ends before that."""
 
     @property
+    def can_peer_take_over(self) -> bool:
+        """The peer is in sync, and has not said that it cannot write."""
+        return self.peer_sync is PeerSync.SYNCED and not self.is_peer_unwritable
+
+    @property
     def is_primary(self) -> bool:
         """Applications may be using the directory."""
         return self.phase in {MirrorPhase.PRIMARY, MirrorPhase.RESIGNING}

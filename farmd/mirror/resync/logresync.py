@@ -115,8 +115,9 @@ class LogResync:
         return self._keeper.everything
 
     def has_little(self) -> bool:
-        """See `ResyncProgress`. No limit holds in the last round, so with a limit less counts as little at first.
+        """See `ResyncProgress`. The last round ignores the rate limit.
 
+        So before the first round, "little" is at most what that limit allows in `_QUICK_S`.
         Later rounds only send what programs write meanwhile. To ask for less there could keep the resync from ending.
         """
         rate = 0 if self.result.rounds else self._rate_bytes_s()

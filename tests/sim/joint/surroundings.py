@@ -61,6 +61,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (voters, "random_bits", lambda: rng.getrandbits(64)),
         # The lines to voters, store and agent.
         (voters._VoterConnection, "_talk", lambda line, question: here().ask_voter(line.voter, question)),
+        (thirdvote, "in_loose_thread", asyncio.to_thread),
         (thirdvote, "open_store", lambda *_: here().world.store_for(running())),
         (keptprocess, "Line", AgentLine),
         (keptprocess, "reap", _nothing),
