@@ -165,8 +165,8 @@ class DaemonBackend(ServerBackend):
             text = f"ordered, but not carried out yet: {text}. {step}"
         if any(disk_problems(self._config.state_dir)):
             text += (
-                f". The disk of {self._config.state_dir} on {self._config.me.name} is full or read-only. "
-                "Until it can be written again, a restart of all servers may undo this order"
+                f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
+                "Until that is mended, a restart of all servers may undo this order"
             )
         return Operation(accepted=True, text=text)
 

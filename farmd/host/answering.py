@@ -150,9 +150,11 @@ class AnswerWatch:
                 self._counts_at_s.pop(vip, None)
             elif vip not in self._had_router and self._is_meant(config, vip, now_s):
                 self._had_router.add(vip)
-            if near is KernelWay.NONE and vip in self._had_neighbours:
+            # A blackhole route for one of the two addresses may be meant. One for both drops all answers.
+            if (near is KernelWay.NONE or near is far is KernelWay.OTHER) and vip in self._had_neighbours:
                 text = f"this node has lost its route to the network of VIP {vip}, so it cannot answer clients there"
-                step = f"Give the interface its IPv{vip.version} address and routes again{_or_forget(config)}"
+                step = f"Give the interface its IPv{vip.version} address and routes again; see `ip rule`"
+                step += _or_forget(config)
                 yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
             elif far is KernelWay.NONE and vip in self._had_router:
                 yield _without_default_route(config, vip.version)

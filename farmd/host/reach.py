@@ -6,6 +6,9 @@ node. Therefore the farm has a spare address. Every second, each node sends a sm
 own. A node that hears a peer only at the spare address knows that the usual one is lost. All nodes accept frames for
 both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so a stranger
 cannot forge them, and can replay one only until a farmd that has just started hears a newer one.
+
+The switch's port may be a node's own. That node still hears everybody at the usual address. So a node that has lost
+the usual address says so in its frames, and the nodes that hear this move, too.
 """
 
 from __future__ import annotations
@@ -27,6 +30,8 @@ from farmd.host.packetfilter import LOAD_HALF, LOAD_WORD, Instruction, accept_if
 _RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
 """Which run of farmd sent the frame, its number in that run, and the seal on all that."""
 _FRAME_BYTES = 60
+_LOSS_BYTES = _FRAME_BYTES - _SEAL.stop
+"""The rest is a second seal if the sender has lost the usual address, else zeros."""
 _AT_ONCE = 4096
 """Frames read in one round at most: some 20 ms of work."""
 _QUEUE_BYTES = 1 << 22
@@ -84,18 +89,20 @@ class Choice:
         """`best`: the address that was used last."""
         self.usual, self.spare = usual, spare
         self.best = best or usual
+        self.has_lost = False
+        """This node itself has found the usual address lost. What peers say does not count, or none would go back."""
         self._rounds: deque[frozenset[Heard]] = deque(maxlen=_MISSED)
 
-    def end_round(self, heard: Collection[Heard]) -> bytes:
+    def end_round(self, heard: Collection[Heard], *, peer_has_lost: bool = False) -> bytes:
         """Take the frames heard since the last call, and return the address to use now."""
         self._rounds.append(frozenset(heard))
         senders = {sender for _, sender in heard}
         at_usual = {sender for sender in senders if any((self.usual, sender) in one for one in self._rounds)}
         lost = {sender for sender in senders - at_usual if all((self.spare, sender) in one for one in self._rounds)}
         if lost and len(self._rounds) == _MISSED:
-            self.best = self.spare
+            self.best, self.has_lost = self.spare, True
         elif at_usual == senders != set():
-            self.best = self.usual
+            self.best, self.has_lost = self.spare if peer_has_lost else self.usual, False
         return self.best
 
 
@@ -161,8 +168,8 @@ class Reach:
         for wire, mac in self._wires:
             for to in (self._choice.usual, self._choice.spare):
                 with suppress(OSError):  # The interface is down or full: the next round comes.
-                    wire.send(self._seals.frame(to, mac))
-        return self._choice.end_round(heard)
+                    wire.send(self._seals.frame(to, mac, has_lost=self._choice.has_lost))
+        return self._choice.end_round(heard, peer_has_lost=any(sender in self._seals.losers for _, sender in heard))
 
     @property
     def is_quiet(self) -> bool:
@@ -217,6 +224,8 @@ class Seals:
         self._run = os.urandom(8)
         self._sent = 0
         self._newest: dict[tuple[Heard, bytes], bytes] = {}
+        self.losers: set[bytes] = set()
+        """The addresses of the nodes whose newest frame says that they have lost the usual address."""
 
     @property
     def senders(self) -> set[bytes]:
@@ -228,11 +237,11 @@ class Seals:
         """How many runs of farmd were heard so far."""
         return len({run for _, run in self._newest})
 
-    def frame(self, to: bytes, sender: bytes) -> bytes:
+    def frame(self, to: bytes, sender: bytes, *, has_lost: bool = False) -> bytes:
         """The next frame of this run. Frames carry a counter, not a time, because clocks may be set back."""
         self._sent += 1
         body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
-        return (body + self._seal(body)).ljust(_FRAME_BYTES, b"\0")
+        return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
 
     def open(self, frame: bytes) -> Heard | None:
         """The frame's destination and source. None if it is forged or replayed."""
@@ -241,7 +250,12 @@ class Seals:
         if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:
             return None
         self._newest[heard, frame[_RUN]] = number
+        has_lost = frame[_SEAL.stop : _FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
+        (self.losers.add if has_lost else self.losers.discard)(heard[1])
         return heard
+
+    def _loss(self, body: bytes) -> bytes:
+        return self._seal(body + b"lost")[:_LOSS_BYTES]
 
     def _seal(self, body: bytes) -> bytes:
         return hashlib.blake2b(body, digest_size=16, key=self._key, person=b"farmd reach").digest()

@@ -185,6 +185,12 @@ def test_routes_that_are_changed_and_still_lead_to_clients_are_no_fault(kept: Ke
     assert kept.after(7) == (True, "")
 
 
+def test_a_rule_that_drops_all_answers_from_a_vip_is_a_fault(kept: KeptHost) -> None:
+    kept.start()
+    kept.host.ip(f"rule add from {VIPS[0]} blackhole")
+    assert "cannot answer clients" in kept.after(7)[1]
+
+
 @pytest.mark.parametrize("doubt", ["no gateway", "narrower route"])
 def test_a_node_that_may_not_need_its_default_route_says_so_and_serves_on(kept: KeptHost, doubt: str) -> None:
     kept.host.ip(DEFAULT)

@@ -130,3 +130,14 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
     monkeypatch.setattr("socket.socket", refuse)
     with pytest.raises(KernelError, match="interface eth0: farmd cannot listen for frames on it: Too many open files"):
         packetfilter.hear("eth0", 0, [])
+
+
+def test_the_node_at_whose_port_the_switch_has_learned_the_usual_address_moves_too() -> None:
+    """It hears everybody there. It went on telling neighbours that address, and two thirds of their clients waited."""
+    theirs, mine, choice = Seals(b"a key of nodes!!"), Seals(b"a key of nodes!!"), Choice(USUAL, SPARE)
+    for has_lost, expected in ((True, SPARE), (False, USUAL)):
+        assert mine.open(theirs.frame(USUAL, ONE, has_lost=has_lost))
+        assert choice.end_round(BOTH, peer_has_lost=ONE in mine.losers) == expected
+        assert not choice.has_lost, "else the nodes would keep each other at the spare address"
+    assert mine.open(theirs.frame(USUAL, ONE)[:-1] + b"x")
+    assert not mine.losers
