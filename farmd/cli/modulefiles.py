@@ -16,7 +16,7 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change
-from farmd.cli.moduleshow import condition, require_started
+from farmd.cli.moduleshow import condition, require_started, shadowed_rules
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
@@ -230,6 +230,7 @@ def remove(
                 refuse_without_majority(module, client.status().data["members"])
             _stop(session, client, module, config)
         with modulestore.undone_if_refused(config, module):
+            then += shadowed_rules(config, module)
             kept = modulestore.remove(config, module)
             put_in_force(
                 session, config, f"module {module} is removed; its files are in {kept}{then}", module, there=False

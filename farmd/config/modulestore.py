@@ -218,10 +218,10 @@ def earlier(farm_toml: Path, name: str) -> Path:
     return versions[-1]
 
 
-def had(farm_toml: Path, directory: str) -> bool:
-    """Whether an earlier version of a module names this directory."""
+def removed_s(farm_toml: Path, directory: str) -> float | None:
+    """When a module that names this directory was last put aside, in seconds since 1970; None if none was."""
     versions = (farm_toml.absolute().parent / MODULES / _OLD).glob("*/*/module.toml")
-    return any(f'"{directory}"' in path.read_text() for path in versions)
+    return max((one.parent.stat().st_ctime for one in versions if f'"{directory}"' in one.read_text()), default=None)
 
 
 def keep(folder: Path, name: str) -> Path | None:

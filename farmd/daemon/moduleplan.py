@@ -36,6 +36,8 @@ _IMAGE_SPARE = 1.25
 """ext4 takes its part of an image."""
 _IMAGE_ROOM_BYTES = 256 << 20
 """A new image has at least so much room: a database begins new log files at once."""
+_CLOCKS_S = 2.0
+"""How much the clocks of two servers may differ."""
 _FRESH_BYTES = 64e6
 """Two new databases may differ by so much: PostgreSQL and MariaDB prepare log files ahead."""
 
@@ -62,8 +64,8 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
-        was_mirrored = await asyncio.to_thread(modulestore.had, config.path, found.directories[0])
-        there = await look_there(nodes, wanted.other, found.directories, was_mirrored=was_mirrored)
+        removed_s = await asyncio.to_thread(modulestore.removed_s, config.path, found.directories[0])
+        there = await look_there(nodes, wanted.other, found.directories, removed_s=removed_s)
         data["notes"].append(there.note)
         if problem := undecided(config, name, (config.me.name, wanted.other)):
             data["notes"].append(f"{problem['text']}. {problem['next_step']}")
@@ -116,16 +118,17 @@ async def weigh_here(request: Request) -> DirectoriesData:
 
 async def weigh(directories: Sequence[str]) -> DirectoriesData:
     """What is in `directories` on this server. Of very many files only some are weighed."""
-    origin, is_used = await datafolders.ask("origin", *directories)
-    return DirectoriesData(bytes=int(await datafolders.ask("weigh", *directories)), origin=origin, is_used=is_used)
+    origin, written_us, is_used = await datafolders.ask("origin", *directories)
+    size_bytes = int(await datafolders.ask("weigh", *directories))
+    return DirectoriesData(bytes=size_bytes, origin=origin, written_us=written_us, is_used=is_used)
 
 
 async def look_there(
-    nodes: ClusterNodes, other: str, directories: Sequence[str], *, was_mirrored: bool = False
+    nodes: ClusterNodes, other: str, directories: Sequence[str], *, removed_s: float | None = None
 ) -> OtherData:
     """Compare the data on `other` with those of this server.
 
-    `was_mirrored`: by a module that was removed. Else copies of the same data are of servers that were cloned.
+    `removed_s`: when a module that mirrored them was removed. Without one, equal data come from cloning a server.
     """
     try:
         answer, found = await asyncio.gather(
@@ -141,9 +144,11 @@ async def look_there(
         return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
     theirs, ours = in_bytes(there), in_bytes(here)
     note = f"{other} loses the {theirs} that it has in these directories, and gets this server's {ours}"
-    is_copy = was_mirrored and found.get("origin") and found.get("origin") == answer.data.get("origin")
-    if is_copy and answer.data.get("is_used"):
-        return OtherData(note, f"{other} works with a copy of the same data, and would lose what it wrote since then")
+    if removed_s is not None and found.get("origin") and found.get("origin") == answer.data.get("origin"):
+        has_written = answer.data.get("written_us", 0) / 1e6 > removed_s + _CLOCKS_S
+        if has_written or answer.data.get("is_used"):
+            loses = f"{other} has worked with a copy of the same data since the module's removal, and would lose that"
+            return OtherData(note, loses)
     loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
     return OtherData(note, loses if there > here + _FRESH_BYTES else "")
 

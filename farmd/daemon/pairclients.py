@@ -46,6 +46,8 @@ class PairClients:
         with suppress(OSError, ValueError):
             self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
             PatientWriter().do(self._file.unlink)
+        with suppress(FarmError, OSError):  # A module that was just added has clients from before, and restarts.
+            self._known |= set(_here(sockets.connections(self._config.vips), self._book))
         try:
             while True:
                 if self._config.delivery is Delivery.DIRECTED and is_standby():

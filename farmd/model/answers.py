@@ -264,9 +264,9 @@ class DirectoriesData(TypedDict):
 
     bytes: int
     origin: NotRequired[int]
-    """A number that is the same in all copies of the same data."""
+    written_us: NotRequired[int]
     is_used: NotRequired[bool]
-    """A program works there."""
+    """These three: see `farmd.host.datafolders.origin`."""
 
 
 class DrillData(TypedDict):

@@ -288,6 +288,10 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
         asyncio.run(life(takes_over=True))
     assert told == [(ip_address("10.77.0.201"), 50000, farms.VIP4, port)]
 
+    open_here.append(Connection(farms.VIP4, port, ip_address("10.77.0.202"), 50001, SocketState.ESTABLISHED))
+    asyncio.run(life(takes_over=True))
+    assert len(told) == 2, "also the clients that the database had before it became a module"
+
 
 def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
     mirrors, nodes = AsyncMock(on_news={}), AsyncMock()

@@ -6,11 +6,13 @@ from __future__ import annotations
 import asyncio
 import re
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from farmd.base.errors import BadRequest, ConfigError, Refused
+from farmd.cli.moduleshow import shadowed_rules
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile, modulestore
 from farmd.config.farmconfig import FarmConfig
@@ -196,3 +198,18 @@ def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str)
     """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
     with pytest.raises(Refused, match=cause):
         check_change(farm(PAIR), farm(PAIR.replace(old, new)))
+
+
+@pytest.mark.parametrize(("port", "warns"), [(5432, True), (80, False)])
+def test_the_removal_of_a_database_warns_of_a_rule_that_would_spread_its_clients(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int, warns: bool
+) -> None:
+    """`status` then asks for the database on the other server, too."""
+    monkeypatch.setattr(farmfile, "parse", partial(farmfile.parse, host_name="node1"))
+    monkeypatch.setattr(farmfile, "load", partial(farmfile.load, host_name="node1"))
+    (tmp_path / "modules/db").mkdir(parents=True)
+    (tmp_path / "modules/db/module.toml").write_text(PAIR + CLIENTS)
+    (tmp_path / "farm.toml").write_text(
+        FARM + CLIENTS.replace("5432", f'{port}\nvip = "192.0.2.100"\nname = "init"\nprotocol = "tcp"')
+    )
+    assert ("192.0.2.100:5432/tcp again" in shadowed_rules(tmp_path / "farm.toml", "db")) is warns

@@ -7,6 +7,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import replace
@@ -33,13 +34,13 @@ GB = 10**9
 class Other:
     """The server that shall get the second copy."""
 
-    def __init__(self, holds: int | None, *, is_used: bool = False) -> None:
-        self._holds, self._is_used = holds, is_used
+    def __init__(self, holds: int | None, *, is_used: bool = False, written_s: float = 0) -> None:
+        self._holds, self._said = holds, {"is_used": is_used, "written_us": int(written_s * 1e6)}
 
     async def call(self, node: str, method: str, path: str, body: Mapping[str, Any], *, within_s: float) -> Answer[Any]:
         if self._holds is None:
             raise PeerError(node, "it does not answer", "Start it")
-        return Answer({"bytes": self._holds, "origin": 7, "is_used": self._is_used}, node, "", (), {})
+        return Answer({"bytes": self._holds, "origin": 7, **self._said}, node, "", (), {})
 
 
 @pytest.mark.parametrize(
@@ -79,9 +80,12 @@ def test_a_database_that_went_on_at_the_other_server_is_not_overwritten_unasked(
     if was_mirrored:
         (tmp_path / "modules/.earlier/db/1").mkdir(parents=True)
         (tmp_path / "modules/.earlier/db/1/module.toml").write_text('directories = ["/srv/db"]')
-    had = modulestore.had(tmp_path / "farm.toml", "/srv/db")
-    loses = asyncio.run(moduleplan.look_there(other, "node2", ["/srv/db"], was_mirrored=had)).loses
-    assert loses.startswith("node2 works with a copy of the same data") is (was_mirrored and origin == 7 and is_used)
+    removed_s = modulestore.removed_s(tmp_path / "farm.toml", "/srv/db")
+    loses = asyncio.run(moduleplan.look_there(other, "node2", ["/srv/db"], removed_s=removed_s)).loses
+    assert loses.startswith("node2 has worked with a copy") is (was_mirrored and origin == 7 and is_used)
+    stopped_again = cast(ClusterNodes, Other(GB, written_s=time.time() + 60))
+    loses = asyncio.run(moduleplan.look_there(stopped_again, "node2", ["/srv/db"], removed_s=removed_s)).loses
+    assert loses.startswith("node2 has worked with a copy") is (was_mirrored and origin == 7)
 
 
 @pytest.mark.parametrize(
@@ -111,9 +115,9 @@ def test_directories_are_weighed(tmp_path: Path) -> None:
     os.utime(tmp_path / "VERSION", ns=(0, 5_000_007_000))
     (tmp_path / "README").touch()
     os.utime(tmp_path / "README", ns=(0, 2_000_000_000))
-    assert datafolders.origin([str(tmp_path), str(tmp_path / "missing")]) == (5_000_007, False)
+    assert datafolders.origin([str(tmp_path), str(tmp_path / "missing")])[::2] == (5_000_007, False)
     program = subprocess.Popen(["sleep", "60"], cwd=tmp_path / "inner")
-    assert datafolders.origin([str(tmp_path)])[1]
+    assert datafolders.origin([str(tmp_path)])[2]
     program.kill()
     program.wait()
     assert 100_000 <= datafolders.weigh([str(tmp_path), str(tmp_path / "missing")]) < 200_000
