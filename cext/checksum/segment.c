@@ -122,8 +122,8 @@ static int compare_by_reading(struct job *job, uint64_t offset, size_t want, str
 }
 
 // Compares through the mapping, and reads only what seems to differ, because nothing may be sent from a mapping.
-static int compare_ranges(struct job *job, uint64_t offset, uint64_t length, const struct mapping *mapping,
-			  struct scratch *scratch)
+static int compare_buffers(struct job *job, uint64_t offset, uint64_t length, const struct mapping *mapping,
+			   struct scratch *scratch)
 {
 	for (uint64_t done = 0; done < length;) {
 		size_t want = length - done < IO_SIZE ? (size_t)(length - done) : IO_SIZE;
@@ -153,7 +153,7 @@ static int compare_range(struct job *job, uint64_t offset, uint64_t length, stru
 	int may = !(job->wanted->flags & SEGMENT_ZEROS);
 	struct mapping *mapping =
 	    may && !job->source->run.options->from_disk ? mapping_open(job->fd, offset, (size_t)length) : NULL;
-	int result = compare_ranges(job, offset, length, mapping, scratch);
+	int result = compare_buffers(job, offset, length, mapping, scratch);
 
 	mapping_close(mapping);
 	return result;

@@ -206,7 +206,7 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 {
 	struct digest_stream stream;
 	uint64_t at = 0;
-	int moved = 0;
+	int size_changed = 0;
 
 	// Reads more than `size`, to notice that the file has grown.
 	if (size < IO_SIZE) {
@@ -233,9 +233,9 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 		if (got < (ssize_t)IO_SIZE || at > size)
 			break;
 	}
-	moved = at != size;
+	size_changed = at != size;
 	*digest = digest_end(&stream);
-	return moved;
+	return size_changed;
 }
 
 int path_join(char to[PATH_BYTES], const char *folder, const char *name)

@@ -171,7 +171,7 @@ class _Api:
     async def explain(self, request: Request) -> Explanation:
         query = Query(request, {"client", "port", "vip", "vport", "protocol", "packet", "id"})
         client, vip = query.address("client"), query.address("vip")
-        vport = query.optional_number("vport")
+        vport = query.optional_port("vport")
         if client is None:
             raise BadRequest("client", "it is missing", "Add ?client=IP, the address to explain")
         packet = query.packet()
@@ -180,7 +180,7 @@ class _Api:
         if vip is not None and vip.version != client.version:
             raise BadRequest("vip", f"it is IPv{vip.version}, the client is IPv{client.version}", "Use one IP version")
         ident = query.number("id", int, 0, low=0, high=(1 << 32) - 1) if "id" in request.query_params else None
-        port = query.optional_number("port")
+        port = query.optional_port("port")
         return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
 
     async def drain(self, request: Request) -> Operation:

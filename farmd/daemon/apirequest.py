@@ -44,7 +44,7 @@ class Query:
             raise BadRequest(name, f"{text} is out of range", f"Give a {span}")
         return value
 
-    def optional_number(self, name: str) -> int | None:
+    def optional_port(self, name: str) -> int | None:
         """The port `name`, if given."""
         return self.number(name, int, 0, low=0, high=65535) if name in self._values else None
 

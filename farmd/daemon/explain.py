@@ -119,7 +119,7 @@ def _case(config: FarmConfig, question: Question) -> _Case:
     flow = ProbeFlow(question.client, question.port if question.port is not None else _ANY_PORT, vip, vport, protocol)
     kind = question.packet
     if kind is PacketKind.FOLLOWING and protocol is Protocol.UDP:
-        kind = PacketKind.OPENING  # the filter treats every datagram as an opening packet
+        kind = PacketKind.OPENING  # Sessions over UDP (ebpf/sessions.h) are left out of account.
     chosen = _LOST_ID if kind is PacketKind.LOST_FRAGMENT else _ANY_ID
     identification = question.identification if question.identification is not None else chosen
     if vip.version == 4 and identification >= 1 << 16:

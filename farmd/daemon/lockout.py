@@ -2,8 +2,8 @@
 """Keeps a server that was removed or replaced from serving beside its cluster when it is switched on again.
 
 Such a server still has its files, but hears nobody, because the others have new keys. In a farm of two, a server that
-hears nobody goes on alone. So it first asks its peer for the peer's authority. Each removal makes a new authority, so a
-newer one means that this server is out.
+hears nobody goes on alone. So it first asks its peer for the peer's certificate authority. Each removal makes a new
+authority, so a newer one means that this server is out.
 """
 
 from __future__ import annotations

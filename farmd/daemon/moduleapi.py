@@ -83,7 +83,7 @@ async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
 
 
 async def _wishes(request: Request) -> ReadyWishes:
-    """What is to be found on this server is not said."""
+    """The person's choices in the request. An empty field means: use what is found on this server."""
     body = await Body.read(request, {"vip", "service", "ports", "with", "directories", "image"})
     vip = body.value("vip", str, default="")
     try:

@@ -174,7 +174,7 @@ class ModuleHost(Part):
         return frozenset(name for name, one in joined.items() if one.can_move)
 
     def belong_elsewhere(self) -> bool:
-        """This server serves alone, has the data of no module, and lacks those of one that the other server may run."""
+        """Whether this server is alone, is primary of no module, and may not run one that its silent peer may run."""
         pairs = self._pairs.values()
         return any(pair.is_for_peer for pair in pairs) and not any(pair.is_primary for pair in pairs)
 
@@ -184,7 +184,7 @@ class ModuleHost(Part):
         for folder in self._folder.glob("*/"):
             if folder.name not in self._keepers:
                 memory.forget(folder, is_left=folder.name in former)
-        known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # Those do it themselves.
+        known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # See `FormerMirrors`.
         await end_old_settings(self._config.path, known, [keeper.config for keeper in self._keepers.values()])
         for will in self._wills.glob("*"):
             if will.name not in self._keepers:
@@ -242,12 +242,12 @@ class ModuleHost(Part):
             keeper.obstacle = told = text
             await asyncio.sleep(_AGAIN_S)
             if keeper.has_begun:
-                keeper.obstacle = ""  # What goes on for ever has begun again.
+                keeper.obstacle = ""  # `action` may never return, so clear this before the next attempt.
 
     def state_of(self, name: str) -> str:
         """A module's state on this node, as people read it."""
         keeper = self._keepers.get(name)
-        return "not a module of this farm" if keeper is None else keeper.state
+        return "not a module of this node" if keeper is None else keeper.state
 
     def every(self) -> list[ModuleData]:
         """All modules on this node."""
@@ -267,7 +267,7 @@ class ModuleHost(Part):
         await self._roles_known()
         modules = self.every()
         unfit = (problem for pair in self._pairs.values() for problem in pair.problems())
-        problems = (*module_problems(modules), *unfit)  # That there is no lease is told by itself.
+        problems = (*module_problems(modules), *unfit)  # A missing lease is not reported here.
         return PartStatus(await self._under_lease(modules), problems)
 
     async def modules(self) -> ModuleList:
@@ -355,7 +355,7 @@ class ModuleHost(Part):
         return OutputData(runs=list(found.runs), run=found.run, text=found.text, end=found.end)
 
     async def catalogue(self) -> CatalogueData:
-        """Modules that only need a virtual IP."""
+        """The ready modules, and which of their applications run here without a module."""
         entries = catalogue.entries()
         taken = {unit for keeper in self._keepers.values() for unit in keeper.config.services}
         here = await catalogue.found_here(taken)

@@ -32,6 +32,10 @@ from farmd.registers.voters import VoterConnections, random_bits
 UNIT = "farm-registers.service"
 PLACE = "place"
 """The file with `LISTEN=HOST:PORT` for the unit."""
+_NEXT_STEPS = {
+    "start": f"See `journalctl -u {UNIT}`",
+    "copy": "Start the servers that are off, and see that all reach each other on TCP port 4808",
+}
 _LOOK_S = 5.0
 _COPY_S = 5.0
 _NEW_DISK_S = 10.0
@@ -65,7 +69,7 @@ class Registers(Part):
     async def run(self) -> None:
         """Keep the register process running until cancelled. Cancelling leaves it running."""
         if await asyncio.to_thread(self._write_places):
-            with suppress(FarmError):  # The running process has another address or version.
+            with suppress(FarmError):  # A running process may listen at another address.
                 await self._launcher.end(self._program)
         filling = asyncio.create_task(self._catch_up(), name="registers of a new disk")
         try:
@@ -84,9 +88,8 @@ class Registers(Part):
 
     async def show(self) -> PartStatus:
         """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
-        step = "Start the servers that are off, and see that all reach each other on TCP port 4808"
-        found = [text for text in self._trouble.values() if text]
-        problems = [ProblemData(severity="warning", text=text, next_step=step) for text in found]
+        found = [(text, _NEXT_STEPS[what]) for what, text in self._trouble.items() if text]
+        problems = [ProblemData(severity="warning", text=text, next_step=step) for text, step in found]
         with suppress(OSError, ValueError):
             if await asyncio.to_thread(self._disk.forgot):
                 text = "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes"
@@ -95,7 +98,7 @@ class Registers(Part):
         return PartStatus(problems=problems)
 
     async def before_roll(self, old: str | None, new: str) -> bool:
-        """Prepare for writing the roll `new` over `old`. False: not yet, because the registers could not be copied."""
+        """Prepare to replace the roll (list of voters) `old` by `new`. False: not yet, the registers are not copied."""
         roll = read_roll(new)
         if old is None:
             is_first = roll.since == NO_BALLOT and all(len(voters) == 1 for voters in roll.lists)

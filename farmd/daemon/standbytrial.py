@@ -89,7 +89,7 @@ class StandbyTrial:
                     self._tell(FAILED, f"cannot be tried on its standby: {why}", why)
 
     async def _finish(self) -> None:
-        """Until it has ended. If it was killed, the next start only throws its clone away."""
+        """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
         try:
             await self._launcher.start(self._program)
             while True:
@@ -113,7 +113,7 @@ class StandbyTrial:
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
 
     def _read(self) -> TrialData:
-        """The last result; a good one that never was if there is none."""
+        """The last result. If there is none, `good` is True, and `at` and `text` are empty."""
         name = self._keeper.config.name
         with suppress(OSError, ValueError):
             file = self._folder / TRIAL_RESULT

@@ -54,12 +54,12 @@ class PackageUpgrade(Part):
 
     async def run(self) -> None:
         """Log the end of each upgrade of all servers that was ordered at this server's console."""
-        seen = self._last_said()
+        seen = self._progress_changed_at()
         while True:
             await asyncio.sleep(_LOOK_S)
             last = self._said(_PROGRESS).rpartition("\n")[2]
-            if self._last_said() != seen and last.startswith(_LAST_WORDS):
-                seen = self._last_said()
+            if self._progress_changed_at() != seen and last.startswith(_LAST_WORDS):
+                seen = self._progress_changed_at()
                 self._tell("upgrade.ended", last.removeprefix("farmctl: "))
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
@@ -75,7 +75,7 @@ class PackageUpgrade(Part):
             "runs": systemd.present() and (await systemd.show(UNIT)).runs,
             "state": self._said("state"),
             "of_all": self._said(_PROGRESS),
-            "of_all_at": self._last_said(),
+            "of_all_at": self._progress_changed_at(),
         }
 
     def _said(self, name: str) -> str:
@@ -84,7 +84,7 @@ class PackageUpgrade(Part):
         except OSError:
             return ""
 
-    def _last_said(self) -> str:
+    def _progress_changed_at(self) -> str:
         try:
             return utc_of_s((self._folder / _PROGRESS).stat().st_mtime)
         except OSError:

@@ -39,7 +39,7 @@ class Arbiter(Protocol):
     """Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway."""
 
     async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
-        """Have the arbiter decide on `claim`. `ordered`: it carries out an administrator's order."""
+        """Have the arbiter decide on `claim`. `ordered`: see `decide_by_operator`."""
 
     async def read(self) -> Register:
         """Return what the register holds."""
