@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What tells whether an application is well: one file a kind of check, one small interface (`probe`), one list."""
+"""Checks tell whether an application is well. Each kind has a file; `probe` is their interface, `kinds` their list."""

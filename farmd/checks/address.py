@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has this server an address?"""
+"""Does this server have a certain address?"""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from farmd.model.rules import Address
 
 
 class AddressCheck(ModuleProbe):
-    """Asks the kernel by binding a socket to it, which only works for an address of this server."""
+    """Binds a socket to the address. The kernel allows that only for an address of this server."""
 
     def __init__(self, address: Address) -> None:
         self._address = address
 
     async def look(self) -> str:
-        """That it is there."""
+        """Says that this server has the address."""
         family = socket.AF_INET if self._address.version == 4 else socket.AF_INET6
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             try:

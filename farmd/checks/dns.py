@@ -29,7 +29,7 @@ class DnsCheck(ModuleProbe):
         self._expected = None if expected is None else ip_address(expected)
 
     async def look(self) -> str:
-        """The addresses that it told."""
+        """Says that the server answers for the name."""
         version = 4 if self._expected is None else self._expected.version
         ident = secrets.randbits(16)
         loop = asyncio.get_running_loop()

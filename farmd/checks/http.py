@@ -17,7 +17,7 @@ from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.checks.tcp import connect
 
 _MOST_BYTES = 1 << 20
-"""Of a page; what it must contain has to stand there."""
+"""How much of a page is read. The text that the page must contain has to be in this part."""
 
 
 class HttpCheck(ModuleProbe):
@@ -32,8 +32,10 @@ class HttpCheck(ModuleProbe):
         lasts_s: float | None = None,
         reached: Callable[[str], str] = str,
     ) -> None:
-        """None: whatever is usual, or does not matter. `lasts_s`: so long the certificate has to be valid. `reached`:
-        see `CheckContext`."""
+        """Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
+
+        `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
+        """
         parts = urlsplit(url)
         self._secure = parts.scheme == "https"
         self._host = reached(parts.hostname or "")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has an interface a carrier? Named by itself or by an address that it has."""
+"""Does an interface have a carrier? The check names the interface, or one of its addresses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class InterfaceCheck(ModuleProbe):
         self._name = "" if _is_address(target) else target
 
     async def look(self) -> str:
-        """That it is up and has a carrier."""
+        """Says that the interface is up and has a carrier."""
         if not self._name:
             try:
                 self._name = interfaces.facts([ip_address(self._target)])[0].name

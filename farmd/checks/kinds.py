@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The list of all checks: from what a module's configuration says to what looks."""
+"""The list of all kinds of checks: builds the probe for a check in a module's configuration."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": 
 
 
 def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    """What looks at the target of `check`."""
+    """The probe that looks at the target of `check`."""
     return _MAKERS[check.kind](check, around)
 
 

@@ -17,15 +17,15 @@ from farmd.host.cgroups import ControlGroup
 from farmd.model.resources import ResourceState
 
 _AGAIN_S = 5.0
-"""After its end a checker is started again."""
+"""The wait before a checker that has ended is started again."""
 _LOOK_S = 10.0
-"""Between two looks whether it stands still."""
+"""How often farmd looks whether a signal has stopped the checker, and whether the checker is silent."""
 _SILENT_S = 60.0
-"""A checker that has said nothing for so long does not count until it does: it may speak only if something is wrong."""
+"""A checker that has said nothing for so long counts as good until it speaks: it may speak only at a fault."""
 
 
 class LoopingScript:
-    """Such a script while it is needed. Its interface is that of `farmd.checks.watch.CheckWatch`."""
+    """Keeps a checker running until `stop`. The interface is that of `farmd.checks.watch.CheckWatch`."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class LoopingScript:
         self._heard_s = time.monotonic()
         self._starts_until_s = self._heard_s + first_s
         self._is_early = False
-        """It has said "down" of an application that was just started. That counts if nothing better follows."""
+        """The script has said "down" of an application that was just started. That counts when `first_s` is over."""
         self._task = asyncio.create_task(self._run(), name="checker")
 
     def set(self, state: ResourceState) -> None:
@@ -82,7 +82,7 @@ class LoopingScript:
                     f"{shlex.join(self._argv[:1])} ended with status {self._process.wait()}, but must keep running"
                 )
             if self.good is False:
-                self._heard_s = time.monotonic()  # "down" stands until the next run has had time to look.
+                self._heard_s = time.monotonic()  # After "down", the next run gets `_SILENT_S` to speak.
             self.state, self.good = ResourceState.UNKNOWN, None
             self._news()
             self._bear_silence()
@@ -95,7 +95,7 @@ class LoopingScript:
                     return await processes.end_of(pid)
             with suppress(OSError):  # The next round looks again.
                 if any(processes.state_of(pid) == "T" for pid in self._group.processes()):
-                    self._group.end()  # It looks at nothing any more; the next one does.
+                    self._group.end()  # A stopped checker checks nothing: end it, and `_run` starts a new one.
             self._bear_silence()
 
     def _bear_silence(self) -> None:

@@ -16,7 +16,7 @@ class ModuleStateCheck(ModuleProbe):
         self._state = state
 
     async def look(self) -> str:
-        """Its state, if that is a ready one."""
+        """The other module's state, if that module is ready."""
         state = self._state(self._name)
         if not state.endswith("(Ready)"):
             raise CheckFailed(f"module {self._name} is {state}")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Does a MariaDB or MySQL of this server take clients? It greets them first, which one that hangs does not do."""
+"""Does a MariaDB or MySQL of this server take clients? A database that works greets each client first."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from farmd.checks.tcp import DatabaseProbe
 
 _REFUSAL = 0xFF
 _TOO_MANY = 1040
-"""It has many clients, which says nothing against it."""
+"""The error "too many connections". It does not mean that the database is ill."""
 _STRANGER = 1130
-"""No account may log in from this address. With `skip-name-resolve` that holds for its own server, too."""
+"""No account may log in from this address. With `skip-name-resolve` the loopback address gets this error, too."""
 
 
 class MysqlCheck(DatabaseProbe):
-    """Waits for the greeting and leaves. It locks out addresses from which many do so, but never its own server."""
+    """Waits for the greeting and disconnects. MySQL locks out an address that often does so, but never loopback."""
 
     title = "MySQL"
 

@@ -27,7 +27,7 @@ class PingCheck(ModuleProbe):
         self._sequence = 0
 
     async def look(self) -> str:
-        """That it answered."""
+        """Says that the address has answered."""
         family, protocol = _FAMILY[self._address.version]
         request, reply = _ECHO[self._address.version]
         self._sequence = self._sequence + 1 & 0xFFFF

@@ -12,27 +12,28 @@ from farmd.checks.tcp import DatabaseProbe
 _LOGIN = b"user\0postgres\0database\0postgres\0application_name\0farmd\0\0"
 _PROTOCOL = 3 << 16
 _FINE = ("28", "3D", "53300")
-"""How codes of refusals begin that say nothing against it: this login is not welcome, or it has many clients."""
+"""The beginnings of error codes that do not mean that PostgreSQL is ill: a refused login, or too many clients."""
 _RECOVERS = "57P03"
-"""It takes no clients yet, as while it repeats its log after one of its processes has crashed."""
+"""PostgreSQL takes no clients yet, as while it replays its log after one of its processes has crashed."""
 
 
 class PostgresqlCheck(DatabaseProbe):
-    """Begins to log in. Where that needs a password the question for it is answer enough.
+    """Begins to log in. If PostgreSQL asks for a password, that is answer enough.
 
-    Debian's pg_hba.conf knows clients of its own server. Others might be refused, which would fill the log.
+    The check connects from the loopback address, which Debian's pg_hba.conf allows. PostgreSQL might refuse another
+    address, and the refusals would fill its log.
     """
 
     title = "PostgreSQL"
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Wait for any answer."""
+        """Send a login, and wait until PostgreSQL accepts it, asks for a password, or refuses."""
         writer.write(struct.pack("!II", len(_LOGIN) + 8, _PROTOCOL) + _LOGIN)
         while True:
             kind, length = struct.unpack("!cI", await reader.readexactly(5))
             body = await reader.readexactly(max(length - 4, 0))
             if kind == b"Z" or (kind == b"R" and body != bytes(4)):
-                return  # It waits for a question, or for a password.
+                return  # PostgreSQL waits for a query, or for a password.
             if kind == b"E":
                 said = {part[:1]: part[1:].decode(errors="replace") for part in body.split(b"\0") if part}
                 if said.get(b"C", "").startswith(_FINE):

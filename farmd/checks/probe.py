@@ -40,8 +40,8 @@ class CheckContext:
     module_state: Callable[[str], str] = lambda _: "STOP (NotReady)"
     """A module's name -> its state on this node, such as `UP (Ready)`."""
     group: ControlGroup = field(default_factory=lambda: ControlGroup("checks"))
-    """Where its script runs, and nothing else."""
+    """The control group in which the check's script runs, and nothing else."""
     reached: Callable[[str], str] = lambda host: host
-    """Where this node itself serves the clients of an address: a balancer outside may have it."""
+    """A host -> the address at which this node serves it: the node's own, if a balancer outside has that VIP."""
     from_afar: bool = False
-    """The application runs on another server, so the check is one of its clients there."""
+    """The application runs on another server, so the check connects over the network, as a client does."""

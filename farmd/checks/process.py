@@ -9,7 +9,7 @@ from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.host import processes
 
 _WATCHED = 64
-"""Ends of at most so many processes wake the check; beyond that it looks at its interval."""
+"""At most so many processes are watched for their end. The end of any other is seen only at the next look."""
 
 
 class ProcessCheck(ModuleProbe):
@@ -22,9 +22,9 @@ class ProcessCheck(ModuleProbe):
         self._at_most = at_most
         self._pids: list[int] = []
         self._ended = False
-        """One of them has ended since the last look."""
+        """A watched process has ended since the last look."""
         self._came = False
-        """There were enough of them once. A script that ends with `program &` returns before the program is there."""
+        """A look has found enough processes. A script that ends with `program &` returns before the program runs."""
 
     async def look(self) -> str:
         """The number of processes, if it is right."""
@@ -43,12 +43,12 @@ class ProcessCheck(ModuleProbe):
         return count
 
     async def changed(self) -> None:
-        """Returns when one of them ends."""
+        """Returns when a watched process ends."""
         await processes.any_end(self._pids)
         self._ended = True
 
     def _enough(self) -> bool:
-        """Whether so many processes of the last look are still there: reading all of /proc takes far longer."""
+        """Whether `at_least` processes of the last look are still there: reading all of /proc takes far longer."""
         first = [processes.find(pid) for pid in self._pids[: max(self._at_least, 1)]]
         return len(first) >= max(self._at_least, 1) and all(one is not None and self._fits(one) for one in first)
 

@@ -27,7 +27,7 @@ async def _end_of(output: asyncio.StreamReader) -> bytes:
 
 
 class ScriptCheck(ModuleProbe):
-    """Runs one script a look, with all that root may do, in a control group that ends with it."""
+    """Runs the script at each look, with all of root's rights. When the script ends, its control group is killed."""
 
     def __init__(self, path: Path, arguments: str | None, environment: Mapping[str, str], group: ControlGroup) -> None:
         self._argv = [str(path), *shlex.split(arguments or "")]
@@ -52,7 +52,7 @@ class ScriptCheck(ModuleProbe):
         reading = asyncio.create_task(_end_of(process.stdout))
         try:
             await processes.end_of(process.pid)
-            self._group.end()  # What it left behind keeps the pipe open.
+            self._group.end()  # Processes that the script left behind would keep the pipe open.
             output = await reading
         except asyncio.CancelledError:
             cut_off(process)

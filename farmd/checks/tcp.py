@@ -22,7 +22,7 @@ class TcpCheck(ModuleProbe):
         self._port = port
 
     async def look(self) -> str:
-        """That the port accepts connections."""
+        """Says that the port accepts connections."""
         _, writer = await connect(self._host, self._port)
         writer.close()
         with suppress(OSError):
@@ -34,20 +34,20 @@ class DatabaseProbe(ModuleProbe):
     """Connects to a database of this server, from the loopback address, which a database does not lock out."""
 
     title = ""
-    """What people call it."""
+    """The database's name in messages."""
 
     def __init__(self, host: str, port: int, *, from_afar: bool = False) -> None:
-        """`from_afar`: it runs on another server, which the loopback address does not reach."""
+        """`from_afar`: the database runs on another server, which the loopback address does not reach."""
         self._host = host
         self._port = port
         self._from_afar = from_afar
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Returns when it takes clients. Raises CheckFailed, OSError, EOFError."""
+        """Returns if the database takes clients. Raises CheckFailed, OSError, EOFError."""
         raise NotImplementedError
 
     async def look(self) -> str:
-        """That it takes clients."""
+        """Says that the database takes clients."""
         itself = "127.0.0.1" if ip_address(self._host).version == 4 else "::1"
         reader, writer = await connect(self._host, self._port, local_addr=None if self._from_afar else (itself, 0))
         try:

@@ -17,22 +17,22 @@ from farmd.model.resources import ResourceState
 from farmd.model.transitions import BEGIN, Transitions
 
 _QUICKER = 5
-"""After a bad look the next ones come so much sooner, until the state is certain."""
+"""Looks come this many times as often while the last look and the state disagree."""
 _LEAST_S = 0.05
-"""Between two looks, however often the kernel sees a change."""
+"""The shortest wait between two looks, however often the kernel sees a change."""
 _TOGETHER_S = 0.5
-"""Checks that are due within this time look together: that takes two thirds of the processor time. Not those that look
-so often that it would matter."""
+"""Checks that are due within this time look together, and so need only two thirds of the processor time. A check with
+an interval of up to five times this time keeps its own pace."""
 _BEAT_S = 0.01
 _LATE_S = 0.005
 """A timer may always come a little late."""
 _STOOD = 0.1
 """If farmd itself stood still for this part of a bad look, the look may say nothing about the application."""
 _TRIES = 5
-"""So many looks are made anew for that, one after the other; the last one counts whatever farmd did."""
+"""At most so many tries make one look while farmd stands still. The last try counts whatever farmd did."""
 _CERTAIN_S = 0.5
-"""What gave no good answer in so much time in which farmd did not stand still is not well. Else an application that
-hangs would keep its clients for all these looks on a busy server, where farmd always stands still for a part."""
+"""A bad look counts if its tries have taken this long, without the time in which farmd stood still. On a busy server
+farmd always stands still for a part, so an application that hangs would else keep its clients for all `_TRIES`."""
 _LACK_S = 1.0
 """Between two looks while farmd itself lacks descriptors, memory or processes."""
 _LOOKS = 40
@@ -75,8 +75,8 @@ class Steadiness:
 
 
 class Standstill:
-    """Measures in a `with` block how long the event loop did what was due (`went_s`), and for which `part` of that time
-    it did not."""
+    """Measures a `with` block. `went_s`: how long the event loop ran on time. `part`: the share of the block's time in
+    which the loop stood still."""
 
     def __enter__(self) -> Standstill:
         self._loop = asyncio.get_running_loop()
@@ -100,7 +100,7 @@ class Standstill:
 
 
 class CheckWatch:
-    """One check while it is needed. `news` is called after every look whose outcome differs from the one before."""
+    """Repeats one check until `stop`. Calls `news` after each look that changes `good` or `state`."""
 
     def __init__(self, check: ModuleProbe, pace: LookPace, news: Callable[[], None], subject: str = "it") -> None:
         """`subject` is what the check looks at, in words."""
@@ -122,7 +122,7 @@ class CheckWatch:
         return self._steady.state
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the check."""
         self._task.cancel()
 
     async def _run(self) -> None:
@@ -143,7 +143,7 @@ class CheckWatch:
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
     async def _look(self) -> tuple[bool, str, bool]:
-        """Whether it is well, in words, and whether it is coming back."""
+        """One look: whether the subject is well, what was seen in words, and whether the subject is coming back."""
         went_s = 0.0
         for _ in range(_TRIES):
             with Standstill() as standstill:
@@ -194,4 +194,4 @@ class LookPace:
     rise: int
     fall: int
     first_s: float = 0.0
-    """How long the first good look may take: what has just been started is not well at once."""
+    """For this time after the start, bad looks do not count until the state is known: an application starts slowly."""

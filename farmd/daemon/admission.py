@@ -45,7 +45,7 @@ class Invitation(NamedTuple):
     replaced: str = ""
     """The member whose place the new server takes."""
     alone: bool = False
-    """It may join without a majority of the voters, because the missing voters are lost for good."""
+    """The new server may join without a majority of the voters, because the missing voters are lost for good."""
 
 
 class ClusterAdmission(Part):
@@ -109,7 +109,7 @@ class ClusterAdmission(Part):
                 cause = f"it has farmd {body.value('version', str)}, the cluster has {__version__}"
                 raise Refused("the new server", cause, "Install the same version on it")
             config = await asyncio.to_thread(self._keeper.newest_config)
-            invited = self._read()[self._invited(body.value("secret", str))]  # It may have expired meanwhile.
+            invited = self._read()[self._invited(body.value("secret", str))]  # The token may have expired.
             replaced = config.member(invited.replaced)
             name, address = body.value("name", str), body.value("address", str)
             asked = NewMember(name, 0, address, body.value("is_witness", bool, default=False))

@@ -39,7 +39,7 @@ class ApplicationFence(Part):
         self._asked: dict[ModuleKeeper, tuple[str, bool | None]] = {}
 
     async def run(self) -> None:
-        """Keep what the kernel knows true until cancelled."""
+        """Tell the kernel's fence each change of `programs`, until cancelled."""
         self._tell(told := await self.programs())
         while self._keepers:
             await asyncio.sleep(to_next(_LOOK_S))
@@ -53,7 +53,7 @@ class ApplicationFence(Part):
             if self._asked.get(keeper) != (keeper.since, keeper.serving):  # Once for each start: systemd is slow.
                 self._asked[keeper] = keeper.since, keeper.serving
                 await self._find_folders(keeper)
-        with suppress(FarmError):  # Without control groups no script runs, and no check differs from a client.
+        with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
             folders = (*self._folders.values(), *(keeper.scripts.group.path for keeper in self._keepers))
             return LocalPrograms(
                 frozenset(map(_id_of, folders)) - {0},
@@ -74,9 +74,9 @@ class ApplicationFence(Part):
 
 
 def _may_start(keeper: ModuleKeeper) -> bool:
-    """Whether the application starts here, or may at any moment. It gets its buckets only when it is well.
+    """Whether the application is starting here, or may start at any moment. It gets its buckets only when it is well.
 
-    Not so if it runs on after this node has ceased to be primary.
+    False for an application that still runs after this node has ceased to be primary.
     """
     machine = keeper.machine
     return keeper.has_begun and (not machine.runs or (machine.allowed and keeper.serving is False))

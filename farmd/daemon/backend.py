@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon's side of the local API: every answer from the engine's report, the filter and the event log."""
+"""The daemon's side of the local API: it answers from the engine's report, the filter and the event log."""
 
 from __future__ import annotations
 
@@ -171,9 +171,9 @@ class DaemonBackend(ServerBackend):
         return Operation(accepted=True, text=text)
 
     async def _take_back_if_dark(self, refuse: Callable[[EngineReport], None], undo: list[dict[str, Any]]) -> None:
-        """Judge an order again after its view: orders that nodes get at the same moment all count on each other.
+        """Check an order again after a view has carried it out. If `refuse` now fails, give `undo` and raise Refused.
 
-        Raises Refused, after it has given the orders in `undo`.
+        Several nodes may get such an order at the same moment. Each node then expects that the others go on serving.
         """
         report = await self._engine.report()
         try:
@@ -209,7 +209,7 @@ class DaemonBackend(ServerBackend):
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
         order, said = {"kind": "weight", "member": target.id}, f"{member} has the weight {weight}{where}"
-        each = groups if len(groups) < len(self._config.groups) else [None]  # One order for all groups, if it may be.
+        each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
         done = await asyncio.gather(*(self._order(said, **order, weight=weight, group=index) for index in each))
         if weight == 0 and (view := report.view) is not None:
             undo = [order | {"weight": view.weights[index][target.id], "group": index} for index in groups]
@@ -219,7 +219,7 @@ class DaemonBackend(ServerBackend):
     def _weighed(self, group: str | None) -> list[int]:
         """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.
 
-        Only its module may weigh a group that one node serves alone: no other node could answer its clients.
+        If one node serves a group alone, only the group's module sets weights: no other node could answer the clients.
         """
         named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
         if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
@@ -241,7 +241,7 @@ class DaemonBackend(ServerBackend):
         return filter_.probe(frame)
 
     async def leave(self, force: bool, within_s: int) -> Operation:
-        """Leave the farm in the planned way, after a drain. Returns when a view names the departure."""
+        """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
         if not force:
             refuse_dark_leave(self._config, await self._engine.report(), self._movable())
         self.departure.begin(within_s, force=force)

@@ -54,7 +54,7 @@ class BalancerFence(Part):
         await super().run()
 
     async def show(self) -> PartStatus:
-        """Why there is no fence."""
+        """A warning if the fence could not be loaded."""
         return PartStatus(problems=self._problems)
 
     def _present(self) -> set[int]:

@@ -27,7 +27,7 @@ _RETRY_S = 1.0
 _AWAY = (PeerError, DaemonUnreachable, TimedOut)
 
 AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
-"""POSTs to another server's API and returns the answer's data. Raises FarmError; one of `_AWAY` if it is away."""
+"""POSTs to another server's API and returns the answer's data. Raises FarmError; `_AWAY` if the server is away."""
 
 
 class ChangeRound:
@@ -52,7 +52,7 @@ class ChangeRound:
         self.took: set[NodeId] = set()
         """The servers that have taken the revision."""
         self.failures: list[str] = []
-        """Why servers that had granted their lock did not take it."""
+        """Why servers that had granted their lock did not take the revision."""
 
     async def get_majority(self, old: Revision, heard: HeardNodes | None) -> set[NodeId]:
         """Get the locks for replacing `old`, and return the servers that granted theirs.

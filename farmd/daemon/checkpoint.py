@@ -28,7 +28,7 @@ class ApplicationCheckpoint:
         self._writing: asyncio.Task[None] | None = None
 
     def is_over(self) -> bool:
-        """Whether the application has written everything. The first call starts the checkpoint."""
+        """Whether the checkpoint has ended, with or without success. The first call starts the checkpoint."""
         if self._writing is None:
             self._writing = asyncio.create_task(self._write_and_tell(), name="checkpoint")
         return self._writing.done()

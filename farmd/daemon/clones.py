@@ -24,7 +24,7 @@ from farmd.model.nodes import BootId
 
 _LOOK_S = 1.0
 _LOOKS = 3
-"""A clone is heard in so many looks in a row. A member may use a new address a moment before this server knows it."""
+"""A sender counts as a clone after this many checks in a row: a member may use a new address not yet known here."""
 _SHOWN_S = 10.0
 _AT_ONCE = 64
 _PACKET_BYTES = 2048
@@ -76,10 +76,10 @@ class CloneWatch(Part):
                 yield ear
 
     def _heard(self, ear: socket.socket) -> set[str]:
-        """A sentence for each foreign address that sends a member's heartbeats. It may only replay them."""
+        """A sentence for each foreign address that sends a member's heartbeats. These may be mere replays."""
         found = set()
         known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
-        with suppress(OSError):  # Nothing more is there.
+        with suppress(OSError):  # The socket has no more packets.
             for _ in range(_AT_ONCE):
                 packet, (source, *_rest) = ear.recvfrom(_PACKET_BYTES)
                 ip_bytes = 4 * (packet[0] & 0xF) if ear.family == socket.AF_INET else 0

@@ -66,12 +66,12 @@ class ClusterNodes(Part):
         """Whether an administrator's orders are accepted from this address.
 
         While the cluster gets new keys, only members may give such orders. A removed server still knows the old keys,
-        and could fetch the new keys with them. Without a usable key file nobody can tell, so the same holds.
+        and could fetch the new keys with them. The same limit holds if this server cannot read its key file.
         """
         with suppress(FarmError):
             if len(read_key_file(self._config.key_file).keys) == 1:
                 return True
-        with suppress(ValueError):  # The caller is the console.
+        with suppress(ValueError):  # `client` is no IP address: the request may have named none.
             place = ip_address(client)
             place = getattr(place, "ipv4_mapped", None) or place
             return any(place in member.addresses for member in self._config.members)

@@ -55,14 +55,14 @@ MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 
 
 class Changed(NamedTuple):
-    """What an order has done. `old` and `new` are the same if there was nothing to change."""
+    """The result of a change. `old` and `new` are the same if there was nothing to change."""
 
     old: Revision
     new: Revision
     later: Sequence[str]
     """Servers that lack the revision. They fetch it later."""
     failures: Sequence[str] = ()
-    """Why servers that had agreed did not take it."""
+    """Why servers that had agreed did not take the revision."""
 
 
 class ConfigurationKeeper:
@@ -110,7 +110,7 @@ class ConfigurationKeeper:
         """One change is made or taken at a time on this server."""
 
     def here(self) -> tuple[FarmConfig, ClusterFiles]:
-        """farm.toml as it is now, and the files."""
+        """The parsed farm.toml and the cluster's files, as they are on this server's disk now."""
         config = farmfile.load(self.farm_toml)
         return config, folder.read(config)
 
@@ -216,7 +216,7 @@ class ConfigurationKeeper:
     # -- by itself ------------------------------------------------------------------------------------------------
 
     async def watch(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
-        """Keep up with the other servers. Until cancelled. `is_in_force`: see `_begin`."""
+        """Fetch newer revisions and undo unconfirmed ones, until cancelled. `is_in_force`: see `_begin`."""
         await self.catch_up(others, is_in_force=is_in_force)
         while True:
             left_s = await asyncio.to_thread(self.confirm_left_s)
@@ -249,7 +249,7 @@ class ConfigurationKeeper:
         if left_s is None or left_s > 0:
             return
         newest = self.newest()
-        if before := self.archive.before(newest):  # If this server missed that one, another server goes back to it.
+        if before := self.archive.before(newest):  # If this server lacks it, another server makes the undo.
             undo = newest.taken_back(before)
             try:
                 await self.take(undo)
@@ -333,12 +333,15 @@ class ConfigurationKeeper:
         return config
 
     def _begin(self, *, is_in_force: bool = False) -> None:
-        """Archive the files of this start as revision 0, so that edits show. Only files in force replace that."""
+        """If the archive is empty, archive the files that farmd started with as revision 0, so that later edits show.
+
+        `is_in_force`: these files are in force. They then also replace a revision 0 that is the newest revision.
+        """
         if self.archive.newest() is None or (is_in_force and self.newest().number == 0):
             files = self.archive.used() or self.here()[1]  # Somebody may have edited the files since farmd came up.
             zero = revision_zero(replace(files, farm_toml=shared(files.farm_toml)))
             with writing("the archive of the configuration", "See `df`, then apply the change again"):
-                self.archive.set_installed(zero)  # First, or the next start might install it over an edit.
+                self.archive.set_installed(zero)  # Before `add`, or the next start might overwrite an edit.
                 self.archive.add(zero)
 
     def _install(self) -> bool:

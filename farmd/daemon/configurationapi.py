@@ -51,7 +51,7 @@ _CONTENT = ("data_of", "data_on")
 """A new mirror's module, and the server whose files become its content. Without them a person is asked later."""
 _LONGEST_CONFIRM_S = 24 * 3600
 _UNDO_S = 5
-"""A server that is well undoes a change within so many seconds."""
+"""A healthy server undoes an unconfirmed change within this many seconds after the undo is due."""
 
 
 async def _no_view() -> None:
@@ -181,8 +181,8 @@ class ConfigurationApi(Part):
         one = await asyncio.to_thread(self._keeper.archive.find, request.path_params["number"])
         before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
         changes = told = difference(before, one.files)
-        if changes and one.rank == known[-1].revision.rank:  # For an `apply` that has lost its answer.
-            with suppress(FarmError):  # The files before it may no longer be valid.
+        if changes and one.rank == known[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
+            with suppress(FarmError):  # The previous revision's files may no longer be valid.
                 told = await asyncio.to_thread(self._changes, before, one.files)
         return {
             "revision": await asyncio.to_thread(self._keeper.archive.summary, one),
@@ -247,7 +247,7 @@ class ConfigurationApi(Part):
         return await asyncio.to_thread(packages.examine, body, self._keeper.farm_toml)
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles) -> str:
-        """What people are told before and after a change; ConfigError if this server cannot use `new`."""
+        """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
         after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
         text = difference(old, new) + delivery_warning(before, after)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each node's connections and shares of clients: one number a second for 15 minutes, one in ten for 6 hours."""
+"""Each node's connections and shares of clients: a number per second for 15 minutes, per 10 s for 6 hours."""
 
 from __future__ import annotations
 

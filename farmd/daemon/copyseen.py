@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror's status means for its module: to the takeover machine, and to people who have to decide."""
+"""Translates a mirror's status for its module's takeover machine, and for people who have to decide."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ _DECISIONS = 50
 
 
 class DecisionLog:
-    """Reads the events again only after a new one: `status` and other nodes ask each second."""
+    """Caches the decisions until a new event comes, because `status` and other nodes ask each second."""
 
     def __init__(self, events: EventLog) -> None:
         self._events = events
@@ -24,7 +24,7 @@ class DecisionLog:
         self._last_id = 0
 
     def of(self, module: str) -> list[DecisionData]:
-        """Oldest first."""
+        """The decisions about `module`, oldest first."""
         if self._last_id != self._events.last_id:
             self._known, self._last_id = decisions(self._events.since(0, KEEP)), self._events.last_id
         return self._known.get(module, [])

@@ -66,7 +66,7 @@ class Departure:
         """Two deadlines: for the node's connections to end, and for its modules to move away."""
         self._is_forced = False
         self._is_agreed = False
-        """A view has carried the order out."""
+        """Whether a view has named this departure."""
         self._is_drained = False
         self._has_looked = asyncio.Event()
         self._written = ""
@@ -84,7 +84,7 @@ class Departure:
         self._task.add_done_callback(lambda _: looked.set())
 
     async def has_drained(self) -> bool | None:
-        """Wait until a view names the departure, and say whether it has drained this node. None: no view does yet."""
+        """Whether the view that names the departure drains this node. None: no view names it after the first try."""
         await self._has_looked.wait()
         return self._is_drained if self._is_agreed else None
 
@@ -175,7 +175,7 @@ class Departure:
         except Refused as error:
             return error.cause
         except FarmError:
-            pass  # Without an engine this node neither votes nor serves.
+            pass  # Without an engine this node neither votes nor serves, so it may go.
         return ""
 
     def _stay(self, why: str) -> None:

@@ -27,10 +27,10 @@ _LOOK_S, _AGAIN_S = 1.0, 20.0
 
 
 def before_vips(config: FarmConfig) -> None:
-    """Route out what programs send to modules at VIPs that are not on this host yet, as after a boot.
+    """For modules' VIPs that are not on this host yet, as after a boot, route local programs' packets to the network.
 
-    No module serves here at such a VIP. Once it is on lo, Linux would refuse these programs and reset their connections
-    until `Detours` knows where the module runs.
+    No module serves here at such a VIP. Once the VIP is on lo, Linux would otherwise refuse these programs and reset
+    their connections, until `Detours` knows where the module runs.
     """
     rules = _rules_of(config, config.single)
     in_force = {module.name for module in config.modules if is_in_force(config, module)}
@@ -89,7 +89,7 @@ class Detours:
         keeper.on_change = changed
 
     def wake(self) -> None:
-        """Another view has started."""
+        """Have `run` check the routes now, because another view has started."""
         self._news.set()
 
     async def run(self) -> None:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A drill: a module of mode mirror goes to its other node and back, for real, and is timed (`timedswap`).
 
-Or it only starts on a clone of its other node's copy (`standbytrial`), which nobody notices.
+In a standby drill the application only starts on a clone of the secondary's copy (`standbytrial`), unseen by clients.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ _DONE, _FAILED = "module.drilled", "module.drill_failed"
 
 
 class DrillDesk(Part):
-    """One drill at a time; its end is an event of this node, which keeps the last one of each module."""
+    """Runs one drill at a time, and logs its result as an event. Keeps the last result of each module."""
 
     def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
-        """`file` outlives the events."""
+        """`file` keeps each module's last result, also after the event log has dropped the event."""
         self.name = "drills"
         self._file, self._disk = file, PatientWriter()
         self._last: dict[str, DrillData] = {}
@@ -55,7 +55,7 @@ class DrillDesk(Part):
         self._running = ""
 
     async def run(self) -> None:
-        """Hand modules over and back as they are asked for."""
+        """Run the requested drills one after the other, until cancelled."""
         while True:
             self._running = ""
             module, first, second, only_standby, by = await self._asked.get()
@@ -96,15 +96,15 @@ class DrillDesk(Part):
         return PartStatus(tuple(self._last.values()))
 
     def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
-        """A drill has ended. Without pauses it has failed."""
+        """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
         good = bool(pauses_ms)
         self._tell(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
-        with suppress(OSError):  # It was told all the same.
+        with suppress(OSError):  # The event has the result, even if the file lacks it.
             self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
 
     async def _timed(self, node: str, path: str) -> TimedSwapData:
-        """What the node saw that has handed over. A primary is ready a moment before it answers clients."""
+        """Wait for what `node`, the old primary, has measured. The new primary is ready before it answers clients."""
         for _ in range(round(_ANSWER_S / _POLL_S)):
             way: TimedSwapData = (await self._nodes.call(node, "GET", path)).data
             if not way["running"]:
@@ -122,11 +122,11 @@ class DrillDesk(Part):
             trial: TrialData = (await self._nodes.call(node, "GET", module_path(module))).data["trial"]
             if not trial["running"]:
                 break
-        if node in self._nodes.others:  # Else this node has told it already.
+        if node in self._nodes.others:  # A trial on this node has logged its own event.
             self._tell(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
 
     async def _pair(self, module: str) -> tuple[str, str]:
-        """Primary and secondary. Raises Refused unless both do their part."""
+        """The names of the primary and the secondary. Raises Refused unless both are Ready."""
         states = await self._states(module)
         found = {state: name for name, state in states.items()}
         if found.keys() >= {_SERVES, _FOLLOWS}:
@@ -135,7 +135,7 @@ class DrillDesk(Part):
         raise Refused(f"module {module}", f"it is not protected now: {_said(states)}", step)
 
     async def _states(self, module: str) -> dict[str, tuple[str, str]]:
-        """By node that has the module."""
+        """The module's state and readiness on each node that has the module and answers."""
         return _states(await self._modules(module))
 
     async def _modules(self, module: str) -> dict[str, ModuleData]:

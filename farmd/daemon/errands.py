@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders of farmctl that take long, for people at the console: a server leaves for good, or is examined."""
+"""Errands are slow farmctl commands that farmd runs for the console: `farmctl remove` and `farmctl doctor`."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@
 Two JSON lines files in the state folder: `events.jsonl` is appended to, one `write` a line, and becomes
 `events.1.jsonl` (over the one before) when it holds `keep` lines; so `keep` to 2 x `keep` events are on disk. A
 killed process leaves whole lines; a power cut may tear the last ones, and what cannot be read is passed over. A disk
-that is full, read-only, not there yet or hangs never stops the daemon: events stay in memory, and are written with the
-first later one that the disk takes.
+that is full, read-only, not there yet or hangs never stops the daemon: events stay in memory, and are written when the
+disk accepts writes again.
 """
 
 from __future__ import annotations
@@ -134,14 +134,14 @@ class EventLog:
         return self.since(after, limit)
 
     def close(self) -> None:
-        """Let every waiting reader go and close the file; `since` still answers."""
+        """Wake all waiting readers and close the file; `since` still answers."""
         self._closed = True
         self.wake()
         self._disk.do(self._close_file)
         self._disk.finish(_LAST_S)
 
     def wake(self) -> None:
-        """Let the readers go that wait now."""
+        """Wake the callers of `wait` that are waiting now."""
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)

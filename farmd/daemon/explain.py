@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which node serves a client, and why: the arithmetic from the view, the proof from the program in the kernel."""
+"""Which node serves a client, and why. Computes the answer from the view, and checks it with the kernel's filter."""
 
 from __future__ import annotations
 

@@ -80,7 +80,7 @@ class LocalFarm:
         daemon: Daemon,
         nodes: ClusterNodes,
     ) -> None:
-        """`config` is that of `configs.current`, with the interfaces by name."""
+        """`config` is that of `configs.current`, with the names of the interfaces filled in."""
         self._configs, self._config = configs, config
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
         self._filter = filter_
@@ -189,20 +189,20 @@ class LocalFarm:
         return {member.id: 0 for member in self._config.members}
 
     async def heard(self) -> list[NodeId]:
-        """The members that are not silent; nobody if the engine does not answer."""
+        """The members that are not silent; an empty list if the engine does not answer."""
         with suppress(FarmError):
             return [peer.id for peer in (await self._engine.report()).peers if peer.state not in SILENT]
         return []
 
     async def view(self) -> View | None:
-        """The view, if the engine answers and the view is one under this daemon's configuration."""
+        """The view; None if the engine does not answer, or if the view uses another configuration than this farmd."""
         with suppress(FarmError):
             report = await self._engine.report()
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
 
     async def switch_faults(self, path: Path) -> list[KernelError]:
-        """Test the switch for the farm.toml at `path`, as `farmctl apply` does. A file with a mistake has none."""
+        """Test the switch for the farm.toml at `path`, as `farmctl apply` does. Empty if that file is invalid."""
         with suppress(FarmError):
             return await asyncio.to_thread(lambda: list(lacking_flood(farmfile.load(path), self._config)))
         return []
@@ -270,7 +270,7 @@ class LocalFarm:
             await self._health.close()
 
     async def _serve_metrics(self) -> MetricsServer | None:
-        """Answer Prometheus if farm.toml says so; an address that cannot be had is no reason not to serve clients."""
+        """Serve metrics to Prometheus if farm.toml asks for them. If that fails, the node still serves clients."""
         if self._config.metrics is None:
             return None
         from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.

@@ -23,7 +23,7 @@ _ASK_S = 1.5
 
 
 def far_names(module: ModuleConfig) -> frozenset[str]:
-    """The resources of other nodes that its rules name, patterns included."""
+    """The resources of other nodes that the module's failover rules name, patterns included."""
     named = (name for rule in failover_rules(module) for name in resources_of(rule.condition))
     return frozenset(name for name in named if name == CLUSTER or name.startswith(REMOTE))
 
@@ -38,7 +38,7 @@ class FarResources:
         """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Tell the keeper the states every `_LOOK_S` seconds, until cancelled."""
         while True:
             found = await self.look()
             if self._keeper.has_begun:  # A keeper that has not found its application yet would give up the clients.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a rollback, or a module that comes or goes, makes of the cluster's files. Pure."""
+"""Computes the cluster's files after a rollback, or after a module is added, changed or removed. Pure."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ from farmd.modules import memory
 from farmd.modules.outside import TellAbout
 
 _DROP_S = 10.0
-"""Between two attempts to end a mirror."""
+"""Seconds between two attempts to end a mirror."""
 _STOP_S = 60.0
 
 
@@ -32,7 +32,7 @@ class FormerMirrors:
     def __init__(
         self, mirrors: Mirrors, keys: Path, known: Collection[str], farm_toml: Path, folder: Path, tell: TellAbout
     ) -> None:
-        """`known` are the modules with a mirror, `folder` has what is remembered of each module."""
+        """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module."""
         self._mirrors, self._keys, self._known = mirrors, keys, known
         self._farm_toml, self._folder, self._tell = farm_toml, folder, tell
         self._told: set[str] = set()

@@ -64,7 +64,7 @@ class GatewayWatch(Part):
         return False
 
     async def run(self) -> None:
-        """Ask until cancelled."""
+        """Ask the gateway and tell the engine the result, until cancelled. A server that is locked out reports "no"."""
         while True:
             with suppress(FarmError, OSError):
                 may_be_alone = await self._lockout.may_be_alone()

@@ -43,7 +43,7 @@ class ModuleQuestion:
 
 @dataclass(frozen=True, slots=True)
 class ModuleHere:
-    """How a module is on this node."""
+    """The state of a module on this node."""
 
     state: ModuleState
     readiness: Readiness
@@ -138,7 +138,7 @@ def silence(config: ClusterConfig, rule: Rule) -> str:
 
 
 def named(rules: Sequence[Rule]) -> str:
-    """In a sentence: `web (192.0.2.100:80)`, or the names of several."""
+    """How a sentence names `rules`: one rule as `web (192.0.2.100:80)`, several rules by their names."""
     return rules[0].place if len(rules) == 1 else some_of([rule.name for rule in rules])
 
 

@@ -73,7 +73,7 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDat
 
 
 def _dark_pairs(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """Modules of two other servers that neither of them serves. A module that is stopped on both is left out."""
+    """Problems for mirror modules of two other nodes that no node serves. A module stopped on both is left out."""
     groups, view = {group.name: group.index for group in config.groups}, report.view
     if view is None or not report.started:
         return

@@ -98,14 +98,17 @@ class HostKeeper(Part):
         self._bridges: Sequence[tuple[str, str]] = ()
         self._answers = AnswerWatch(config.run_dir, tell_unreadable)
         self._is_needed = False
-        """Nobody else could take its clients. It stays while the fault lasts, or nodes would come and go by turns."""
+        """No other node could take this node's clients.
+
+        Stays True while the fault lasts. Otherwise faulty nodes would hand the clients to each other by turns.
+        """
         self._engine_knows = False
         """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
         self._impostors = Offenders[str](_SHOWN_S)
         self._moves = Offenders[str](_SHOWN_S)
 
     async def run(self) -> None:
-        """Look and mend until cancelled."""
+        """Check and repair this host until cancelled."""
         news = watch.subscribe()
         rivals = asyncio.create_task(self._rivals.run(), name="rivals")
         try:
@@ -155,7 +158,7 @@ class HostKeeper(Part):
         return tuple(self._facts.values())
 
     def served_by_nat(self) -> list[Listener]:
-        """The ports that NAT leads to a service. None behind a balancer: another server may have answered the test."""
+        """The ports that NAT leads to a service. Empty behind a balancer: another server may have answered the test."""
         led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
         return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
 
@@ -300,7 +303,7 @@ class HostKeeper(Part):
         return changes
 
     async def _tell_engine(self, picture: HostPicture) -> None:
-        """Tell the engine whether this host can serve. It can despite a fault if clients do not feel that fault."""
+        """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
         serves = self._trouble is None or (picture.serves and filtered)
@@ -312,7 +315,10 @@ class HostKeeper(Part):
         self._engine_knows = serves
 
     async def _gives_way(self) -> bool:
-        """Whether to hand over because some clients get no answer. The other clients must not lose their last node."""
+        """Whether this node shall hand its buckets over because some of its clients get no answer.
+
+        The node keeps them if no other node serves one of its groups: its other clients would lose their last node.
+        """
         if not any(fault.is_sure for fault in self._answers.faults):
             self._is_needed = False
             return False

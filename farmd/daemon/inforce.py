@@ -86,7 +86,7 @@ class LocalConfigs:
     missed: tuple[Message, ...] = ()
     """What the engine had to tell while no farmd was there."""
     undo: ConfigUndo | None = None
-    """As it was when farmd read `newest`."""
+    """The state of the undo at the moment when farmd read `newest`."""
 
     @classmethod
     def make(cls, newest: KeyedConfig) -> Self:
@@ -148,7 +148,7 @@ def reloaded(
 ) -> dict[RevisionRank, ClusterFiles]:
     """The loaded `files` by the rank of the newest revision, if they are in force and that revision is not.
 
-    That is so after `farmctl reload` on all servers. A change that began with the revision would undo the reload.
+    That is so after `farmctl reload` on all servers. A change based on the revision's files would undo the reload.
     """
     known, here = archive.newest(), configs.newest
     if known is None or not archive.is_installed(known.revision) or configs.store.in_force() != here.id:
@@ -163,7 +163,7 @@ def reloaded(
 
 
 def after_undo(config: FarmConfig) -> FarmConfig | None:
-    """What comes back if nobody confirms the newest revision; None if none waits, or this server cannot tell."""
+    """The configuration after an undo of the newest revision. None if no undo is pending, or it is unknown here."""
     archive = RevisionArchive(config.state_dir)
     newest = archive.newest()
     if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
@@ -180,7 +180,7 @@ def with_interfaces(config: FarmConfig) -> FarmConfig:
 def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     """Raises ConfigError if `edited` gives this server an interface or address that it lacks, or another's name.
 
-    What `now` says too is no mistake. A farm.toml that was copied from another server has these mistakes.
+    A mistake that `now` has, too, is ignored. A farm.toml that was copied from another server has these mistakes.
     Raises KernelError for an address that this server lacks, or that is unusable in its network.
     """
     there = [link.name for link in interfaces.every()]
@@ -295,7 +295,7 @@ def check_roles(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFiles | None]) -> None:
-    """Refused if the farm.key of `new` speaks with none of `known`: servers take a key at different moments."""
+    """Refused if the farm.key of `new` is compatible with none in `known`: servers change keys at different times."""
     ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
     if len(config.members) > 1 and not any(map(ring.speaks_with, rings)):
         cause = "the servers use another key now. They would lose each other during the change, and reset connections"

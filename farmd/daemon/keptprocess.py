@@ -22,7 +22,7 @@ from farmd.host.processes import is_ending, state_of, up_since_ms
 NOT_STARTED = "it did not start: "
 """How the cause of a failed start begins."""
 MISSED = "missed"
-"""As `lost`, for a process whose end farmd finds at its own start: nobody knows when it ended."""
+"""Told instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
 _START_S, _LONGEST_START_S = 30.0, 600.0
 """Seconds that a new process has to answer. The time doubles after each timeout, because the server may be busy."""
 _LOOK_S = 0.02
@@ -51,7 +51,7 @@ class KeptProcess:
         next_step: str,
         check: Callable[[], None] = lambda: None,
     ) -> None:
-        """`name` is what people call it, `next_step` what they can do when it does not run.
+        """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
 
         `tell` gets `found`, `started`, `lost`, `hangs`, `failed` or `MISSED`, and a sentence. `check` runs before each
         start, and raises FarmError if the process could not work.
@@ -161,7 +161,7 @@ class KeptProcess:
         raise TimedOut(self._name, f"it does not answer after {waited_s:g} s", see_log)
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
-        """As `Line.ask`. Raises DaemonUnreachable when it does not run."""
+        """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""
         line = await self._look()
         if line is None:
             raise self.absence()
@@ -206,7 +206,7 @@ class KeptProcess:
         while not await is_set_within(line.lost, to_next(_EVERY_S)):
             with suppress(FarmError):  # A refusal is an answer too.
                 await line.ask("pulse", within_s=_ANSWER_S)
-            # A late answer counts as well: it may be farmd that is slow, each time.
+            # A late answer counts, too: farmd itself may be slow at every pulse.
             missed, answers = missed + 1 if line.answers == answers else 0, line.answers
             self.hangs = missed >= _MISSES and not line.lost.is_set()
             # A process that waits for its disk cannot be killed, and goes on when the disk answers.

@@ -27,7 +27,7 @@ from farmd.modules.outside import TellWhy
 from farmd.modules.singleowner import OwnerSeen, SingleOwner
 
 _LOOK_S = 0.5
-"""How often to look when nothing tells of a change."""
+"""Seconds between checks of the view, if nothing calls `wake` earlier."""
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
@@ -35,7 +35,7 @@ _BEGINS_S = 3.0
 
 
 class LightModule:
-    """Joins a module's keeper and the view."""
+    """Tells a module's keeper whether the view lets it run here, and tells the engine how the module is here."""
 
     def __init__(self, config: FarmConfig, keeper: ModuleKeeper, engine: EngineSupervisor, tell: TellWhy) -> None:
         self._config, self._keeper, self._engine, self._tell = config, keeper, engine, tell
@@ -61,7 +61,7 @@ class LightModule:
         return self._seen.me in self._seen.owners and bool(self._seen.able - {self._seen.me})
 
     def wake(self) -> None:
-        """Something has changed."""
+        """Have `run` check the view and the keeper now."""
         self._news.set()
 
     async def run(self) -> None:

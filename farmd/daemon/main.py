@@ -114,7 +114,7 @@ def main() -> None:
 
 
 def _check(path: Path, server: ServerConfig | None) -> None:
-    """Print what the file makes of this server. `server` is given if it is in no farm. Raises ConfigError."""
+    """Print this server's name and farm. `server` is None unless this server is in no farm. Raises ConfigError."""
     if server is None:
         config = KeyedConfig.load(path).config
         text = f"this node is {config.me.name} of farm {config.farm}"
@@ -147,7 +147,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     if arguments.has_left_the_farm:
         daemon.left = config
         if arguments.as_ordered:
-            folder.note_used(config, files)  # Otherwise the next start would take them for an edit that nobody applied.
+            folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
     else:
         configs = LocalConfigs.make(newest)
         waits = configs.waits
@@ -277,7 +277,7 @@ def _daemon(
 
 
 def _run(daemon: Daemon, clear_host: Callable[[], None] = lambda: None) -> None:
-    """Run the daemon; after a reload, exec the next one. `clear_host` is called if the node has left its farm."""
+    """Run the daemon, then exec its successor if it has one. Calls `clear_host` if the node has left its farm."""
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         clear_host()

@@ -78,7 +78,7 @@ class MirrorModule:
         tell: TellWhy,
         filter_: Filter | None,
     ) -> None:
-        """`filter_` knows whose connections the other node had."""
+        """`filter_` has noted which clients had connections to the other node."""
         self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
         self._keeper, self._engine, self._mirrors, self._tell = keeper, engine, mirrors, tell
         pair = keeper.config.pair
@@ -175,7 +175,7 @@ class MirrorModule:
     async def run(self) -> None:
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         if self._keeper.machine.runs and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED:
-            self._keeper.allow(False, at_once=True)  # Its files are gone, and the first step may wait for the engine.
+            self._keeper.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._keeper.config.name
@@ -240,7 +240,7 @@ class MirrorModule:
         await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, {"accept": accept} if accept else {})
 
     async def _step(self) -> bool:
-        """Ask the machine once, and carry out its commands. Returns whether the mirror got an order."""
+        """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
         commands = self._machine.look(time.monotonic(), self._after_checkpoint(await self._look()))
         self._keeper.note_others(can=can_hand_over(self._seen))
         for command in commands:
@@ -259,7 +259,7 @@ class MirrorModule:
         return any(isinstance(command, DirectMirror) for command in commands)
 
     def _gap(self) -> dict[str, int]:
-        """Time since a primary was seen, for the takeover's story. Without farmd, no event tells of a primary's end."""
+        """Time since a primary was seen, for the takeover's story: a primary without farmd ends without an event."""
         return {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
@@ -377,7 +377,7 @@ class MirrorModule:
         return seen
 
     async def _ask_if_first(self) -> bool:
-        """Whether the other node is about to make its files the first copy. If it is silent, what it said last."""
+        """Whether the other node is about to make its files the first copy. If it is silent, its last answer holds."""
         with suppress(FarmError):
             said = await self._nodes.call(
                 self._peer.name, "GET", module_path(self._keeper.config.name), within_s=_ASK_S

@@ -121,7 +121,7 @@ class Mirrors(Part):
             await asyncio.gather(*watching.values(), return_exceptions=True)
 
     async def show(self) -> PartStatus:
-        """Every mirror of this server, and what is wrong with those that should run."""
+        """Every mirror of this server, and its problems. A mirror that is not wanted can only lack a cover."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
         explained = {name for name, is_so in self.is_explained.items() if is_so()}
         problems = [(each, one) for each in found for one in cover_problems(each)]
@@ -257,7 +257,7 @@ class Mirrors(Part):
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
-        has_begun = await self._launcher.runs(program)  # By an earlier order, perhaps before farmd's reload.
+        has_begun = await self._launcher.runs(program)  # An earlier order began it, perhaps before a reload.
         if not has_begun:
             os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
         warnings = await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)

@@ -23,7 +23,7 @@ _FAILS = "its mirror does not start"
 
 
 class MirrorStarter:
-    """For one module. It starts the mirror even if somebody has stopped it: the module cannot run without it."""
+    """Starts one module's mirror, even if somebody has stopped the mirror: the module cannot run without it."""
 
     def __init__(
         self,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a valid farm.toml can say that would cost clients in this server's network. Each server asks before a change."""
+"""Finds settings of a valid farm.toml that do not fit this server or its network. Used before each change."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None
 
 
 def address_faults(config: FarmConfig) -> Iterator[KernelError]:
-    """An error for each address that this server lacks, VIP that no host can have, and MAC that is taken."""
+    """An error for each address that this server lacks, each reserved VIP, and each interface with a virtual MAC."""
     there = addresses.places()
     for address in (one for one in config.me.addresses if one not in there):
         cause = f"{config.me.name} does not have it, so no node could reach it there"
@@ -48,7 +48,7 @@ def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
     if not (is_new and config.filters and config.shared_mac is not None):
         return
     floods = config.delivery is Delivery.FLOOD
-    # Many routers ignore ARP that names a group address, so only a node is asked for that.
+    # Many routers ignore ARP that names a group address, so with multicast the test asks only another node.
     known = [config.gateway if floods else None, *(node.addresses[0] for node in config.nodes if node != config.me)]
     neighbour = next((one for one in known if one is not None and one.version == 4), None)
     link = interfaces.facts(interfaces.for_clients(config))[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The modules of this node within the daemon: one keeper each, their shares, and what people ask and order."""
+"""Runs this node's modules: makes a keeper for each, looks after their shares, and answers questions and orders."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ from farmd.modules.outside import DaemonCalls, TellWhy
 from farmd.modules.warming import keep_warm
 
 _AGAIN_S = 5.0
-"""Between two attempts to look after a module."""
+"""Seconds between two attempts to manage a module."""
 _FIRST_S, _FIRST_LOOK_S = 4.0, 0.02
 """For so long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
 _TRIM_S = 60.0
-"""How often logs are kept within bounds."""
+"""Seconds between two trims of the scripts' logs."""
 _ORDERS = {
     "start": "starts",
     "stop": "stops",
@@ -91,7 +91,7 @@ class ModuleHost(Part):
         filter_: Filter | None,
         keys: Path,
     ) -> None:
-        """`keys` are those of the farm's mirrors."""
+        """`keys` is the folder with the keys of the farm's mirrors."""
         self.name = "modules"
         self.endpoints = moduleapi.paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
@@ -121,7 +121,7 @@ class ModuleHost(Part):
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._keepers}
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
-        """Modules whose VIPs or rules other nodes do not have yet. They are left as they are: they may run or not."""
+        """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
         self._mirrors = next((part for part in daemon.parts if isinstance(part, Mirrors)), None)
         self._trials: dict[str, StandbyTrial] = {}
         self._pairs = dict(self._join_mirrors(config, engine, nodes, filter_, keys))
@@ -174,7 +174,7 @@ class ModuleHost(Part):
         return frozenset(name for name, one in joined.items() if one.can_move)
 
     def belong_elsewhere(self) -> bool:
-        """Whether this server is alone, is primary of no module, and may not run one that its silent peer may run."""
+        """Whether this server is alone, is primary of no module, and must leave some module to its silent peer."""
         pairs = self._pairs.values()
         return any(pair.is_for_peer for pair in pairs) and not any(pair.is_primary for pair in pairs)
 
@@ -221,13 +221,13 @@ class ModuleHost(Part):
     async def _begin(self, keeper: ModuleKeeper) -> None:
         name = keeper.config.name
         if name in self._early:
-            return  # The next farmd begins with it: one starts when the configuration comes into force.
+            return  # farmd restarts when the configuration comes into force, and begins the module then.
         await self._insist(keeper, keeper.begin)
         if name in self._pairs:
             await self._insist(keeper, self._pairs[name].run)
 
     async def _insist(self, keeper: ModuleKeeper, action: Callable[[], Awaitable[None]]) -> None:
-        """Until it succeeds: one module's trouble is no other's, and may pass."""
+        """Repeat `action` until it succeeds. An error may pass, and must not stop the other modules."""
         told = ""
         while True:
             try:
@@ -286,19 +286,19 @@ class ModuleHost(Part):
         return data
 
     async def _under_lease(self, modules: list[ModuleData]) -> list[ModuleData]:
-        """Without a lease this node has no clients, however well its applications are."""
-        with suppress(FarmError):  # Nobody knows now.
+        """Mark `modules` as not serving if this node has no lease: it then has no clients."""
+        with suppress(FarmError):  # If the engine does not answer, the lease is unknown.
             report = await self._engine.glance()
             for one in modules if report.deadline_ns <= report.at_ns else ():
                 one["serving"] = False
         return modules
 
     async def clients(self, name: str) -> ModuleClients:
-        """Who has a connection with it here."""
+        """The clients that have a connection to the module on this node."""
         return await clients_here(self._config, self._keeper(name).config.name)
 
     async def order(self, name: str, verb: str, cause: str, accept: str = "") -> Operation:
-        """Start, stop or restart a module; with a `cause` it counts as a failure that somebody found."""
+        """Carry out any order for a module. A stop or restart with a `cause` counts as a failure of the module."""
         keeper = self._keeper(name)
         if verb in _PAIR_ORDERS:
             return await self._order_pair(name, verb, cause, accept)
@@ -316,7 +316,7 @@ class ModuleHost(Part):
             self._tell(name, f"module.{verb}_requested", f"{_ORDERS[verb]}: somebody ordered it")
         keeper.order(verb, cause)
         if name in self._early and verb == "stop" and not keeper.has_begun:
-            await keeper.begin()  # What an earlier version of it has left running ends, too.
+            await keeper.begin()  # The keeper then stops what an earlier version of the module left running.
         return Operation(accepted=True, text=f"{name} {_ORDERS[verb]}")
 
     def pair(self, name: str) -> MirrorModule:
@@ -337,12 +337,12 @@ class ModuleHost(Part):
         return Operation(accepted=True, text=f"{name} {_PAIR_ORDERS[verb]}")
 
     async def set_resource(self, name: str, resource: str, state: ResourceState) -> Operation:
-        """A script of the module says how something is."""
+        """Set the state of a resource, as a script of the module asks."""
         self._keeper(name).checks.set(resource, state)
         return Operation(accepted=True, text=f"{resource} is {state}")
 
     async def say(self, name: str, severity: str, text: str) -> Operation:
-        """A script of the module has something to tell."""
+        """Record a message from a script of the module as an event."""
         keeper = self._keeper(name)
         if severity == "error":
             keeper.scripts.complain(text)
@@ -350,7 +350,7 @@ class ModuleHost(Part):
         return Operation(accepted=True, text="recorded")
 
     async def output(self, name: str, run: str, offset: int) -> OutputData:
-        """What one of its scripts wrote."""
+        """The output of one run of the module's scripts."""
         found = self._keeper(name).scripts.output(run, offset)
         return OutputData(runs=list(found.runs), run=found.run, text=found.text, end=found.end)
 
@@ -363,7 +363,7 @@ class ModuleHost(Part):
         return CatalogueData(modules={one.name: one.title for one in entries}, modes=modes, here=here)
 
     async def plan(self, name: str, wanted: ReadyWishes) -> PlanData:
-        """What adding one of them would write."""
+        """What adding the ready module `name` would write."""
         return await moduleplan.plan(name, wanted, self._config, self._nodes)
 
     def _data(self, keeper: ModuleKeeper) -> ModuleData:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What adding a ready module would write, and what to know before.
+"""What adding a ready module would write, and what a person should know before adding it.
 
 Two mistakes are looked for before a running database is touched. An order that was typed on the wrong one of two
 servers would replace the data that count. And a firewall would keep the new mirror from starting, with the database
@@ -33,7 +33,7 @@ from farmd.revisions.changelock import has_majority
 _KNOCK_S = 1.0
 _WEIGH_S = 10.0
 _IMAGE_SPARE = 1.25
-"""ext4 takes its part of an image."""
+"""An image must be larger than its data by this factor, because ext4 needs room of its own."""
 _IMAGE_ROOM_BYTES = 256 << 20
 """A new image has at least so much room: a database begins new log files at once."""
 _CLOCKS_S = 2.0
@@ -44,7 +44,7 @@ _FRESH_BYTES = 64e6
 
 @dataclass(frozen=True, slots=True)
 class OtherData:
-    """What stands at the other server in the place of the replicated directories."""
+    """What the other server has now in the directories that will be replicated."""
 
     note: str
     loses: str = ""
@@ -52,7 +52,7 @@ class OtherData:
 
 
 async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
-    """For this server. Raises what `catalogue.plan` does, and Refused if the new mirror could not start."""
+    """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
     others = [node.name for node in config.nodes if node != config.me]
     if wanted.other and wanted.other not in others:
         step = f"Name one of {', '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
@@ -94,7 +94,7 @@ def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> ProblemDa
 async def refuse_unfit_image(image: str, directory: str) -> None:
     """Raises FarmError if the data would not fit into the image, or the image not on their disk.
 
-    The application would be stopped for it in vain.
+    Without this check, farmd would stop the application for a mirror that cannot start.
     """
     if why := await datafolders.ask("holds", directory, str(size(image))):
         cause = f"the file system of {directory} cannot hold such a file ({why})"
@@ -112,12 +112,12 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
 
 
 async def weigh_here(request: Request) -> DirectoriesData:
-    """What `look_there` asks the other server."""
+    """Answer the question that `look_there` sends from the other server."""
     return await weigh((await Body.read(request, {"directories"})).lines("directories"))
 
 
 async def weigh(directories: Sequence[str]) -> DirectoriesData:
-    """What is in `directories` on this server. Of very many files only some are weighed."""
+    """Size and origin of the data in `directories` on this server. With very many files, the size is too low."""
     origin, written_us, is_used = await datafolders.ask("origin", *directories)
     size_bytes = int(await datafolders.ask("weigh", *directories))
     return DirectoriesData(bytes=size_bytes, origin=origin, written_us=written_us, is_used=is_used)
@@ -128,7 +128,7 @@ async def look_there(
 ) -> OtherData:
     """Compare the data on `other` with those of this server.
 
-    `removed_s`: when a module that mirrored them was removed. Without one, equal data come from cloning a server.
+    `removed_s`: when a module that mirrored them was removed. If None, data of one origin come from a cloned server.
     """
     try:
         answer, found = await asyncio.gather(
@@ -154,7 +154,7 @@ async def look_there(
 
 
 async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:
-    """Raises Refused if a server that can be reached lets nobody through to a port that the mirror needs."""
+    """Raises Refused if another server answers, but its firewall blocks a port that the mirror needs."""
     wanted = [(member, REGISTER_PORT) for member in config.members if member.id in register_places(config)]
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
@@ -164,12 +164,12 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
 
 
 async def _is_closed(member: Member, port: int) -> str:
-    """`PORT of NAME` if a firewall is in the way. A server that is off is no reason to wait."""
+    """`PORT of NAME` if a firewall blocks the port, else "". A server that is off does not count as blocking."""
     if await _lets_through(member, port) or not await _lets_through(member, PORT):
         return ""
     return f"{port} of {member.name}"
 
 
 async def _lets_through(member: Member, port: int) -> bool:
-    """Whether an answer comes back, be it that nobody listens there yet."""
+    """Whether `member` answers on `port`. A refused connection counts, too: nothing may listen there yet."""
     return isinstance(await refusal(member.addresses[0], port, _KNOCK_S), ConnectionRefusedError | None)

@@ -11,7 +11,7 @@ from farmd.model.answers import ModuleData, ProblemData
 from farmd.modules.machine import ModuleState, Readiness
 
 NOT_IN_FORCE = "other nodes have another version of it"
-"""What a module waits for that this node alone knows."""
+"""Why a module waits if its VIPs or rules in this node's files are not in force."""
 
 
 def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:

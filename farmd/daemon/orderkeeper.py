@@ -41,7 +41,7 @@ class OrderKeeper(Part):
         self._news.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Save the orders whenever a view has started, until cancelled."""
         while True:
             self._news.clear()
             is_done = False

@@ -46,7 +46,7 @@ class PairClients:
         with suppress(OSError, ValueError):
             self._known = frozenset(map(_parse, self._file.read_text().splitlines()))
             PatientWriter().do(self._file.unlink)
-        with suppress(FarmError, OSError):  # A module that was just added has clients from before, and restarts.
+        with suppress(FarmError, OSError):  # A new module restarts its application, which may have clients already.
             self._known |= set(_here(sockets.connections(self._config.vips), self._book))
         try:
             while True:

@@ -32,7 +32,7 @@ from farmd.modules.takeover import CopyRole
 _LOOK_S = 3.0
 _ASK_S = 3.0
 _FOLLOWS_S = 1.0
-"""The same wait as `_ASK_S`, but shorter, because clients wait meanwhile."""
+"""Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
 _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
@@ -42,7 +42,7 @@ _ADD_AGAIN = "Run `farmctl module remove {0}`, then add the module again with th
 
 
 class PairFitness:
-    """One module on one of its two servers."""
+    """Checks one module on this server, which is one of the module's two servers."""
 
     def __init__(self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, tell: TellWhy) -> None:
         self.problem: ProblemData | None = None
@@ -62,7 +62,7 @@ class PairFitness:
             await asyncio.sleep(to_next(_LOOK_S))
 
     def unwilling_peer(self, said: Hindrance) -> ProblemData:
-        """The problem that the primary shows while the peer would not run the module. `said`: in its heartbeats."""
+        """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
         name, peer = self._config.name, self._peer
         if said is Hindrance.NOT_WELL:
             text = f"module {name} is stopped on {peer}, so it would not take over"
@@ -100,7 +100,7 @@ class PairFitness:
     async def refuse_unfit_peer(self) -> None:
         """Raises Refused if the other copy could not be promoted, or if a service is `missing` there.
 
-        If farmd is silent there, that stops nobody.
+        If the other server's farmd does not answer, its services are not checked.
         """
         name, peer = self._config.name, self._peer
         with suppress(BadRequest):  # An agent of an earlier release does not know this order.
@@ -133,7 +133,7 @@ class PairFitness:
         return wrong, _ADD_AGAIN.format(self._config.name)
 
     async def _outdated(self) -> tuple[str, str]:
-        """Find a service whose program file was replaced. If an update stops a service, farmd restarts it too early."""
+        """Find a service whose program file was replaced. farmd may restart a service in the middle of an update."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
             argv = systemd.unconfined(

@@ -60,7 +60,7 @@ def refuse_dark_drain(
 ) -> None:
     """`refuse_dark_groups` for a drain. It judges by the view as it would be with `target` drained.
 
-    That matters because a drained node may still serve as the last one able to, but not if all nodes are drained.
+    That matters because a drained node still serves if no other node can, unless all nodes are drained.
     `undone`: see `refuse_dark_undo`.
     """
     view = report.view and replace(report.view, drained=report.view.drained | {target.id})
@@ -86,14 +86,14 @@ def refuse_dark_zero(
 def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collection[str] = ()) -> None:
     """Refuse to let this node leave if too few voters would stay, or no node would serve a group.
 
-    A farm that serves nobody already loses nothing, so then anybody may go.
+    A farm that serves nobody already loses nothing, so then any node may leave.
 
     Raises:
         Refused: the farm serves now and would not without this node.
     """
     me, view = config.me, report.view
     serves = view is not None and report.deadline_ns > report.at_ns
-    # A witness or an unfit node has no lease, but the lease of another node may hang on its vote.
+    # A witness or an unfit node has no lease, but the lease of another node may depend on its vote.
     if serves or any(peer.leased and peer.state not in SILENT for peer in report.peers):
         _refuse_minority(config, report)
     if view is None or not serves:
@@ -192,7 +192,7 @@ def refuse_dark_restart(config: ClusterConfig, names: Sequence[str], heard: Coll
 
 
 def _step(config: FarmConfig, report: EngineReport, group: Group, target: NodeId) -> str:
-    """What lets another node than `target` serve `group`."""
+    """What a person can do so that a node other than `target` serves `group`."""
     if any(module.name == group.name and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl module show {group.name}` there"
     view, hindered = report.view, dict[Hindrance, list[str]]()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks the engine for a drain, its end or a weight, and waits for the view: a person's next order is then later."""
+"""Gives the engine an order (drain, ready, weight) and waits for its view, so that no later order overtakes it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LOOK_S = 0.01
 async def carry_out(engine: EngineSupervisor, **order: Any) -> View | None:
     """The started view that says what `order` wants; None if the order still waits after `PROMPT_NS`.
 
-    Raises FarmError if the engine does not take the order, and Refused if the order neither counts nor waits.
+    Raises FarmError if the engine does not take the order, and Refused if it is neither in force nor waiting.
     """
     await engine.ask("request", **order)
     request, until_ns, pause_s = request_of(order), boot_ns() + PROMPT_NS, _LOOK_S

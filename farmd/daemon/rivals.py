@@ -37,7 +37,7 @@ Who = TypeVar("Who")
 
 
 class Offenders(Generic[Who]):
-    """Hosts that do harm, each for `shown_s` after it was last seen."""
+    """A list of hosts that do harm. Each host stays in the list for `shown_s` after it was last seen."""
 
     def __init__(self, shown_s: float) -> None:
         self._shown_s = shown_s
@@ -87,14 +87,14 @@ class Rivals:
             self._claims.register(ear, select.EPOLLIN)
 
     def close(self) -> None:
-        """Hear nothing until `listen`."""
+        """Close the sockets. No claim is heard until the next `listen`."""
         for ear in self._claim_ears:
             ear.close()
         self._claim_ears = []
 
     async def run(self) -> None:
-        """Look until cancelled."""
-        # Side by side: asking takes seconds, and no claim shall wait for that.
+        """Listen for claims, and ask the network for rivals, until cancelled."""
+        # Two tasks: asking takes seconds, and the answer to a claim must not wait for that.
         both = asyncio.create_task(self._hear()), asyncio.create_task(self._ask())
         try:
             await asyncio.gather(*both)
@@ -105,9 +105,9 @@ class Rivals:
     async def _hear(self) -> None:
         while self.config.filters:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_RIVALS_S):  # A doubtful claim ripens in silence, too.
+                async with asyncio.timeout(_RIVALS_S):  # Wake without a new claim, too: `_believe` judges old ones.
                     await readable(self._claims)
-            await asyncio.sleep(_HEAR_S)  # A flood is read in pieces.
+            await asyncio.sleep(_HEAR_S)  # The pause keeps a flood of claims from occupying farmd.
             config = self.config
             own = {link.mac for link in self._links}
             found, stolen = claims.heard(self._claim_ears, config, own)

@@ -38,15 +38,15 @@ if TYPE_CHECKING:
     from farmd.daemon.farm import LocalFarm
 
 _ANSWER_FIRST_S = 0.1
-"""Between a reload's answer and the end of the server that sends it."""
+"""Seconds from accepting a reload to stopping the API, so that the caller still gets the answer."""
 _LEAVE_S = 10.0
 """An engine that has begun to leave the farm ends within this time."""
 _PART_PAUSE_S = 1.0
-"""Before a part that failed runs again."""
+"""Seconds before a part that failed runs again."""
 _WRITABLE_S = 1.0
-"""Between two looks at a read-only folder that holds up a revision."""
+"""Seconds between two checks of a read-only folder that holds up a revision."""
 _TOLD_AGAIN_S = 600.0
-"""Between two events about the same failure of a part."""
+"""Least seconds between two events about the same failure of a part."""
 
 
 class Ending(StrEnum):
@@ -76,7 +76,7 @@ class Daemon:
         self.left: FarmConfig | None = None
         """The farm that this node has left. It stays out, also through reloads, until a person brings it back."""
         self.joins_again = False
-        """A person has brought it back: the next daemon joins."""
+        """A person has told this node to come back: the next daemon joins the farm."""
         self.checked: ClusterFiles | None = None
         """The files that the last reload has accepted."""
         self.is_applied = False
@@ -102,7 +102,7 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> None:
-        """`reload` for files that were edited on this server: it checks more."""
+        """`reload` for files that were edited on this server. Such files get more checks than a revision does."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
         for fault in () if self.farm is None else await self.farm.switch_faults(self._config_path):
@@ -116,7 +116,7 @@ class Daemon:
         return edits_aside(self._config_path)
 
     def reload_revision(self) -> None:
-        """`reload` for a revision that is installed. Nobody orders that twice, so farmd tries again if it must wait."""
+        """`reload` for an installed revision. If the sockets' folder is read-only, raise, and reload when it is not."""
         self.is_applied = True
         if self._held_up is not None:
             self._held_up.cancel()
@@ -196,7 +196,7 @@ class Daemon:
         """Serve until stopped, until a reload, or until this node has left the farm.
 
         Raises:
-            FarmError: the API's socket cannot be had.
+            FarmError: the API's socket cannot be opened.
         """
         backend = ServerBackend(self) if self.farm is None else self.farm.backend
         app = api.build(

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class ServerBackend:
-    """What the API asks of the daemon where no farm is. Every method may raise FarmError."""
+    """Answers the API on a server that is in no farm. Every method may raise FarmError."""
 
     is_member = False
 
@@ -98,7 +98,7 @@ class ServerBackend:
         raise self.outside()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """Join the farm again that this node has left. Otherwise refused."""
+        """Let this node join again the farm that it has left. In any other case, raise Refused."""
         if alone or member != self.name or not self._daemon.left:
             raise self.outside()
         await self._daemon.reload_edit()

@@ -19,12 +19,12 @@ class ServerLoad(Part):
     """Figures of the whole server, for people who look at its page."""
 
     def __init__(self, state_dir: Path) -> None:
-        """`state_dir`: the disk that farmd writes to."""
+        """The figures of the disk are those of the file system that holds `state_dir`."""
         self.name = "machine"
         self._state_dir = state_dir
 
     async def show(self) -> PartStatus:
-        """One entry."""
+        """This server's figures, as a list with one entry."""
         return PartStatus([self._figures()])
 
     def _figures(self) -> MachineData:

@@ -49,7 +49,7 @@ class _Wish:
     serves: bool
     reason: str
     since_s: float | None = None
-    """Since when it is well again (the event loop's clock); None: it always was, as far as this farmd knows."""
+    """Since when the module is well again (the event loop's clock). None if it is not well, or was from the start."""
     is_ordered: bool = False
     """A person ordered this; nothing has failed."""
 
@@ -78,7 +78,7 @@ class ModuleShares:
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
         self._taking: set[int] = set()
-        """Groups whose clients a task asks for now."""
+        """Groups for which a `_take` task runs now."""
         self._wishes: dict[str, _Wish] = {}
         self._begun: set[str] = set()
         self._news = asyncio.Event()
@@ -95,12 +95,12 @@ class ModuleShares:
             since_s = asyncio.get_running_loop().time() if module.name in self._wishes and serves else None
             self._wishes[module.name] = _Wish(module, serves, reason, since_s, is_ordered)
             self._news.set()
-        elif serves and module.name in self._begun:  # It has no clients, but the story of its failure needs an end.
+        elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
             self._tell(module.name, "module.share", "is well", cause=reason, serves=True)
         self._begun.add(module.name)
 
     def wake(self) -> None:
-        """The engine waits for a word about a mirror's clients."""
+        """Check at once: the engine doubts this node's share of a mirror's clients, and waits for farmd to vouch."""
         self._news.set()
 
     async def run(self) -> None:

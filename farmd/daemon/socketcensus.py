@@ -31,7 +31,7 @@ _SESSION_NS = 30_000_000_000
 
 
 class SocketCensus(Part):
-    """Runs on every node that serves."""
+    """Counts this node's connections. Runs on every node that serves."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor) -> None:
         self.name = "census"

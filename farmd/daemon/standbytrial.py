@@ -26,7 +26,7 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import TellWhy
 
 SCRIPT = "trial"
-"""In the module's folder `bin`; ready modules have one of their own."""
+"""The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""
 PASSED, FAILED = "module.trial_passed", "module.trial_failed"
 _LOOK_S = 0.25
 _AGAIN_S = 5.0
@@ -37,7 +37,7 @@ class StandbyTrial:
     """The trials of one module on this node."""
 
     def __init__(self, keeper: ModuleKeeper, folder: Path, launcher: Launcher, tell: TellWhy) -> None:
-        """`folder` is that of the module's mirror."""
+        """`folder` is the folder of the module's mirror."""
         self._keeper, self._folder, self._launcher, self._tell = keeper, folder, launcher, tell
         self._asked = asyncio.Event()
         name = keeper.config.name
@@ -47,11 +47,11 @@ class StandbyTrial:
 
     @property
     def last(self) -> TrialData:
-        """How the last one went, and whether one goes on."""
+        """The result of the last trial, and whether a trial runs now."""
         return {**self._last, "running": self._running}
 
     def begin(self) -> None:
-        """Start one now. Raises FarmError if that cannot be."""
+        """Start a trial now. Raises FarmError if this node is no ready standby, a trial runs, or there is no script."""
         name, config = f"module {self._keeper.config.name}", self._keeper.config
         if self._keeper.standing != _STANDBY:
             cause = f"it is {self._keeper.state} on this node, and only a standby can be tried on a clone"
@@ -69,7 +69,7 @@ class StandbyTrial:
         self._asked.set()
 
     async def run(self) -> None:
-        """Carry out what is asked for, and what is due at night. What a crash has left is cleaned up first."""
+        """Run the trials that people ask for, and the nightly trial. First finish a trial that a crash has left."""
         pair = self._keeper.config.pair
         at = "" if pair is None else pair.trial_at
         while True:
@@ -80,7 +80,7 @@ class StandbyTrial:
                 async with asyncio.timeout(seconds_until(at, datetime.now().astimezone()) if at else None):
                     await self._asked.wait()
             except TimeoutError:
-                await asyncio.sleep(1.0)  # Past the minute's beginning for certain.
+                await asyncio.sleep(1.0)  # The timer may fire early: make sure that the planned minute has begun.
                 try:
                     if self._keeper.standing == _STANDBY:
                         self.begin()

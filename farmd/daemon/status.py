@@ -245,7 +245,7 @@ def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str
 
 
 def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older: Sequence[str]) -> str:
-    """How the nodes `older` get the files of `source`; "" if `apply` has sent them. Only a farmd can take them."""
+    """Advice on how the nodes `older` get the files of node `source`. `source` is "" if `apply` has sent the files."""
     if stopped := _without_farmd(config, report, older):
         return f"{START_FARMD.format(listed(stopped))}: it fetches what `farmctl apply` has changed"
     if not source:
@@ -291,7 +291,7 @@ def _problems(
 
 
 def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """Groups that people's orders have left without a node. A module's group has problems of its own."""
+    """Groups that people's orders have left without a node. Groups of modules are skipped: a module reports itself."""
     view, modules = report.view, {module.name for module in config.modules}
     if view is None or not report.started:
         return

@@ -40,18 +40,18 @@ _IDLE_S = 60.0
 _ANSWER_S = 2.0
 """Seconds to wait for another node's answer: a story must not wait for a dead node."""
 _BOOT_MS = 120_000
-"""From a server's start until it can take a module over."""
+"""Time that a server may need from its start until it can take a module over."""
 _MOST_EVENTS = 1000
 _KEPT = 200
-"""Stories in the state folder."""
+"""How many stories the state folder keeps."""
 _SHOWN = 5
-"""Stories in `status`."""
+"""How many stories `status` shows."""
 _CAUGHT_UP = "mirror.secondary"
 """A copy is up to date again. That may come long after its story is over."""
 
 
 class StoryDesk(Part):
-    """Follows this node's events, and answers for its stories."""
+    """Follows this node's events, makes stories of them, and answers the API's questions about stories."""
 
     def __init__(self, config: FarmConfig, daemon: Daemon, nodes: ClusterNodes) -> None:
         self.name = "stories"
@@ -162,7 +162,7 @@ class StoryDesk(Part):
             if at_ms > draft.began_ms - _BOOT_MS:
                 kind = "server.started" if at_ms > draft.began_ms else "server.young"
                 moments.append(Moment(node, at_ms, kind, "starts anew"))
-        if draft.is_over:  # Cut off what came later, except what lost nodes did at their return, modules aside.
+        if draft.is_over:  # Drop later moments. Keep those of lost nodes that name no module, and our last catch-up.
             until_ms = draft.last_ms + QUIET_MS
             gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}
             well = [one for one in moments if (one.node, one.kind, one.mirror) == (me, _CAUGHT_UP, draft.module)]
@@ -263,7 +263,7 @@ class StoryDesk(Part):
     # -- answering --------------------------------------------------------------------------------------------------
 
     async def _list(self, request: Request) -> StoryList:
-        """`?here=1`: only those that this node tells."""
+        """The stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
         query = Query(request, {"here"})
         going_on = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
         stories = [*(one for one in self._kept() if one["id"] not in going_on), *going_on.values()]
@@ -318,7 +318,7 @@ def _brief(story: StoryData) -> StoryData:
 
 
 def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
-    """`stories` without a lost node's story of its own end, if another node tells it, too, and so saw more."""
+    """Drop a lost node's story of its own end if another node tells of that end, too: the other node saw more."""
 
     def is_told_better(one: StoryData) -> bool:
         teller = one["id"].rpartition("-")[0]

@@ -13,14 +13,14 @@ _LOOK_S = 10.0
 
 
 class StraySweep:
-    """For one module that runs on one node at a time."""
+    """Stops the stray services of one module, which runs on one node at a time."""
 
     def __init__(self, keeper: ModuleKeeper) -> None:
         self._keeper = keeper
         self._due_s = 0.0
 
     async def look(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
-        """Check as soon as the application `is_forbidden` here, and from then on now and then. Raises FarmError."""
+        """While the application `is_forbidden` here, stop its services: now, then every `_LOOK_S`. Raises FarmError."""
         now_s = time.monotonic()
         if self._keeper.machine.runs or self._keeper.is_paused or not is_forbidden:
             self._due_s = now_s

@@ -78,7 +78,7 @@ class EngineSupervisor:
         self._maps_are_new = maps_are_new
         self._link: Line | None = None
         self._found = asyncio.Event()
-        """Set with the first engine."""
+        """Set when farmd has taken its first engine into use."""
         self._waits_until_s = time.monotonic() + _FIRST_S
         self._writing: asyncio.Task[None] | None = None
         self._disk = asyncio.Lock()
@@ -117,7 +117,7 @@ class EngineSupervisor:
         """Ask the engine (see `Line.ask`).
 
         Raises:
-            DaemonUnreachable: none runs now.
+            DaemonUnreachable: no engine runs now.
         """
         return await (await self._running()).ask(what, **arguments)
 
@@ -264,7 +264,7 @@ class EngineSupervisor:
         return self._config.shared_mac if self._config.filters else None
 
     async def move(self, virtual_mac: bytes) -> None:
-        """Let neighbours be told that the VIPs are at another virtual MAC."""
+        """Have the engine announce the VIPs at another virtual MAC."""
         self._config = replace(self._config, virtual_mac=virtual_mac)
         await self._tell_places(await self._running())
 
@@ -279,7 +279,7 @@ class EngineSupervisor:
 
     async def _hand_over(self, link: Line) -> bool:
         """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
-        self._link = link  # The old engine answers until then.
+        self._link = link  # The old engine answers until the new engine has taken its place.
         try:
             await link.ask("hand-over", within_s=2 * LOAD_S, path=os.environ.get("PYTHONPATH", ""))
         except DaemonUnreachable:

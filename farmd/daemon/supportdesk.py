@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The support file: what somebody far away needs to see of all servers to help with them."""
+"""The support file: status, logs and settings of all servers, for a helper who cannot log in to them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _COMMAND_S = 15.0
 _SERVER_S = 80.0
 """Seconds to wait for all commands of one server. They are slow on a busy server."""
 _SPARE_S = 15.0
-"""Seconds of that kept in reserve, for sending the answer and for a command that is slow to end."""
+"""Seconds of `_SERVER_S` kept in reserve, for sending the answer and for a command that is slow to end."""
 _MOST_CHARACTERS = 1 << 20
 """Limit for each command's output. The end is kept, because it is the newest part."""
 _FARMCTL = {
@@ -60,7 +60,7 @@ class SupportDesk(Part):
     """Runs a list of commands on every server for an administrator who asks."""
 
     def __init__(self, api_socket: Path, farm_toml: Path, server: str, nodes: ClusterNodes | None) -> None:
-        """`server` is this one's name; `nodes` is None if it is in no farm."""
+        """`server` is this server's name. `nodes` is None if this server is in no farm."""
         self.name = "support"
         self.endpoints = (
             ApiPath("/v1/support", "SupportFile", self._pack, least=AccessRole.ADMIN),
@@ -99,7 +99,7 @@ class SupportDesk(Part):
 
 
 async def _answer(argv: list[str], left_s: float) -> str:
-    """What the command writes, or why it does not."""
+    """The command's output, or a line that says why there is none."""
     if left_s <= 0:
         return f"{argv[0]} was not run: this server was too slow\n"
     try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks the store of the third vote for the engine, which only sends datagrams. `ThirdVote` says what and when."""
+"""Gets the third vote from its store, because the engine only sends datagrams. `ThirdVote` decides what to ask when."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _ANSWER_S = 3.0
 
 
 class VoteKeeper(Part):
-    """Runs on each of two servers."""
+    """Gets the third vote for this node's engine. Runs on both servers of a farm of two."""
 
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, lockout: Lockout, gives_way: Callable[[], bool]
@@ -66,7 +66,7 @@ class VoteKeeper(Part):
         return PartStatus(data, (ProblemData(severity="error", text=text, next_step=step, order="third-vote"),))
 
     async def run(self) -> None:
-        """Until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
+        """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
         try:
             credentials = read_credentials(self._config.path.with_name(CREDENTIALS))
             store = open_store(self._config.third_vote, credentials)
@@ -170,7 +170,7 @@ class Marks:
 
     @classmethod
     def read(cls, config: FarmConfig) -> Self:
-        """From this server's files."""
+        """Make the marks from this server's key file and its archived revisions."""
         ring = read_key_file(config.key_file)
         others = frozenset(map(_mark, ring.keys.values()))
         former: set[str] = set()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One way of a drill: this node hands a module over, and is its client meanwhile.
+"""One handover of a drill: this node hands a module over, and asks it as a client meanwhile to measure the pause.
 
 The node that gives the module up is the one that can ask as a client does. As soon as the application has ended here,
 what this node sends to the VIP goes out to the network and through the other node's filter (`detours`). The node that
@@ -27,11 +27,11 @@ from farmd.model.callers import AccessRole
 from farmd.modules.asclient import clients_check, why_unanswered
 
 _LONGEST_S = 210.0
-"""Then this node asks no more."""
+"""Seconds after which this node stops asking."""
 _AGAIN_S = 0.02
-"""Between two questions."""
+"""Seconds between two questions."""
 _ENOUGH = 5
-"""Answers in a row from the other node. MySQL locks an address out after 100 connections that nobody logs in on."""
+"""Answers in a row that end the timing. Few, because MySQL blocks an address after 100 connections without a login."""
 _SERVES, _CHANGES = ("PRIM (Ready)", "ALONE (Ready)"), ("PRIM", "ALONE")
 
 
@@ -39,14 +39,14 @@ class ModulesHere(Protocol):
     """This node's modules."""
 
     def state_of(self, name: str) -> str:
-        """Such as `PRIM (Ready)`."""
+        """The module's state on this node, such as `PRIM (Ready)`."""
 
     async def order(self, name: str, verb: str, cause: str) -> Operation:
-        """Raises FarmError."""
+        """Give the module an order. Raises FarmError."""
 
 
 class TimedSwaps(Part):
-    """Who leads a drill asks the primary for one, and then how it went."""
+    """Times swaps. The node that leads a drill asks the primary for a timed swap, and later for the result."""
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
         self.name = "timed swaps"
@@ -60,7 +60,7 @@ class TimedSwaps(Part):
         self._tasks = Tasks()
 
     async def run(self) -> None:
-        """Questions end with farmd."""
+        """Wait until cancelled, then cancel the timings that still run."""
         try:
             await asyncio.Event().wait()
         finally:
@@ -86,7 +86,7 @@ class TimedSwaps(Part):
         return self._last[name]
 
     async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
-        """Why there is no answer; "" if there is one. Without a check the nodes' own words count."""
+        """Why there is no answer; "" if there is one. Without a `check`, the module's state decides."""
         if check is not None:
             return await why_unanswered(check, from_afar=not is_here)
         assert module.pair is not None
@@ -110,7 +110,7 @@ class TimedSwaps(Part):
                         result["trouble"] = "the module has come back to this node"
                         break
                     if is_here and state not in _SERVES:
-                        continue  # It may still answer its own node, but the filter keeps all other clients out.
+                        continue  # The application may still answer this node, but no other client gets in.
                     has_left = not is_here
                     if trouble := await self._ask(module, check, is_here=is_here):
                         in_a_row, result["trouble"] = 0, trouble

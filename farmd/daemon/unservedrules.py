@@ -25,7 +25,7 @@ _TRY_S, _CONNECT_S = 10.0, 0.5
 
 
 class UnservedRules:
-    """Finds these rules, and remembers them from one check to the next."""
+    """Finds rules without a service on this node, and remembers them from one check to the next."""
 
     def __init__(
         self,

@@ -91,7 +91,7 @@ class PackageUpgrade(Part):
             return ""
 
     async def _take(self, request: Request) -> Mapping[str, Any]:
-        """A piece of the package."""
+        """Write one piece of an uploaded package to the disk."""
         body = await Body.read(request, {"offset", "data"}, most_bytes=_PIECE_BYTES)
         offset = body.value("offset", int)
         try:
@@ -108,7 +108,7 @@ class PackageUpgrade(Part):
         return {"version": "", "state": "receiving"}
 
     async def _begin(self, request: Request) -> Mapping[str, Any]:
-        """Install it here, or on all servers, one after the other. Returns at once; farmd is restarted soon."""
+        """Begin to install the uploaded package here, or on all servers in turn. farmd is restarted soon after."""
         body = await Body.read(request, {"sha256", "everywhere"})
         digest, everywhere = body.value("sha256", str), body.value("everywhere", bool, default=False)
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
@@ -153,7 +153,7 @@ class PackageUpgrade(Part):
 
 
 async def _installed() -> tuple[str, str]:
-    """The version, and in which state dpkg has it."""
+    """The version of farmd's package on this server, and dpkg's status of that package."""
     told = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
     version, _, status = told.strip().partition(" ")
     return version, status

@@ -21,16 +21,16 @@ _USUAL_NS = 5_000_000_000
 
 
 def roll_in_force(config: FarmConfig, report: EngineReport) -> Roll:
-    """Who votes now. Those of farm.toml if the farm has never begun."""
+    """The roll of the present voters. If the farm has never begun, it has the voters of farm.toml."""
     roll = report.voters.roll
     is_known = roll != NO_ROLL and (roll.since > NO_BALLOT or report.view is not None)
     return roll if is_known else Roll(NO_BALLOT, (config.voters,))
 
 
 def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None:
-    """What the voters of farm.toml wait for; None if they are in force.
+    """The problem that the voters of farm.toml are not in force, with its cause; None if they are in force.
 
-    It is a warning if they wait for servers that are away: `status` names each of those as a problem of its own.
+    It is only a warning if the cause is that half of those voters or more are away: `status` reports each of them.
     """
     roll = roll_in_force(config, report)
     if roll.lists == (config.voters,):
@@ -62,7 +62,7 @@ def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
 
 
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """A warning if members that were never heard vote, and so the farm cannot lose another server.
+    """A warning if some voters were never heard, and so the farm cannot lose another voter.
 
     With up to three voters there is no warning: everybody knows that one absent voter leaves no vote to spare.
     """

@@ -21,13 +21,13 @@ from farmd.modules.scripts import ScriptRunner
 _START, _STOP = "start_both", "stop_both"
 """The steps at which services are started and stopped."""
 _ILL_S = 20.0
-"""So long may a service take to end that no longer did its work: Podman and Docker wait ten seconds before they kill a
-container. Where files are mirrored an application may have much to write: there it has as long as a script, unless it
-uses no processor time for so long."""
+"""How long a service that no longer did its work may take to end. Podman and Docker wait ten seconds before they kill a
+container. An application with mirrored files may have much to write, so it gets as long as a script. It is killed
+earlier if it uses next to no processor time for `_ILL_S`."""
 _LOOKS_S = (0.0, 0.1, 0.4, 1.0, 3.0)
-"""Waits before each look where a service works: not every unit says when it has begun."""
+"""The waits before each look at a service's working directory: not every unit says when it has begun."""
 _BUSY_NS = 100_000_000
-"""Processor time that a service uses which has something to do."""
+"""A service that uses less processor time than this within `_ILL_S` counts as hung."""
 
 
 class ApplicationRunner:
@@ -41,9 +41,9 @@ class ApplicationRunner:
     async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         """Run all steps of `row`; what went wrong with one that had to succeed, or "".
 
-        `only` are the services that a restart is about; none: all. `ill`: the application does not do its work. A start
-        ends at its first failure, a stop goes on: what is left to stop should stop. If farmd lacks a process, a
-        descriptor or memory for a start, that error is raised.
+        `only` are the services that a restart is about; empty: all. `ill`: the application does not do its work.
+        With `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too.
+        If farmd lacks a process, a descriptor or memory for a start, that error is raised.
         """
         guard_s = self._config.guard.script_s
         writes = self._config.mode is ModuleMode.MIRROR
@@ -65,7 +65,7 @@ class ApplicationRunner:
         return failure
 
     async def abandon(self) -> None:
-        """End whatever runs: scripts, what they started, and the services. For `forcestop`."""
+        """End whatever runs: scripts, what they started, and the services. For `forcestop` and other kills."""
         with suppress(FarmError):
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
@@ -81,17 +81,17 @@ class ApplicationRunner:
             # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
             # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
             its = {"Restart": "no", **settings.get(unit, {})}
-            # At a shutdown it needs its files to the end, and the lease to say goodbye to its clients.
+            # At a shutdown the service needs its files to the end, and the lease to say goodbye to its clients.
             await systemd.override(unit, its, f"farm-mirror@{self._config.name}.service farm-engine.service")
 
     async def start_services(self) -> None:
-        """Start those that do not run yet. Their checks tell what does not start."""
+        """Start the module's services that do not run yet. If a service does not start, its check reports that."""
         for unit in self._config.services:
             with suppress(FarmError):
                 await systemd.start(unit)
 
     def last_will(self) -> str:
-        """A shell script that ends it where no farmd runs any more."""
+        """A shell script that ends the application when no farmd runs any more."""
         scripts, words = self._scripts, ["env", "-C", str(self._config.scripts)]
         words += [f"{name}={value}" for name, value in scripts.environment.items()]
         stops = [name for name in ("stop_sec", "stop_prim", _STOP) if scripts.has(name)]
@@ -102,7 +102,7 @@ class ApplicationRunner:
         return "\n".join([*lines, ""])
 
     async def end_services(self, units: Iterable[str]) -> list[str]:
-        """Stop those that run; their names. Raises FarmError."""
+        """Stop those of `units` that run, and return their names. Raises FarmError."""
         found = [unit for unit in units if (await systemd.show(unit)).runs]
         for unit in reversed(found):
             await systemd.stop(unit, self._config.guard.script_s)
@@ -114,7 +114,7 @@ class ApplicationRunner:
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
             for unit in services:
-                await systemd.start(unit)  # A database may have hours of recovery to do: its unit knows.
+                await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
             await self._find_data()
         trouble = await self._run(call, row, only)
         if call.name == _STOP:
@@ -122,7 +122,7 @@ class ApplicationRunner:
                 if call.force:
                     await systemd.kill(unit)
                 else:
-                    with suppress(TimedOut):  # The second stop ends it.
+                    with suppress(TimedOut):  # The second stop, by force, kills the service.
                         await (_stop_while_busy(unit, stop_s) if may_hang else systemd.stop(unit, stop_s))
             if call.force and (left := await self._scripts.group.kill()):
                 self._tell(
@@ -161,7 +161,7 @@ async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Itera
     """Take back what `prepare` did for the last earlier version of the modules `names`, unless `modules` need it."""
     needed = {unit for one in modules for unit in _with_settings(one)}
     for name in names:
-        with suppress(FarmError):  # It has no earlier version.
+        with suppress(FarmError):  # The module has no earlier version.
             for unit in _with_settings(load_any(modulestore.earlier(farm_toml, name))) - needed:
                 await systemd.end_override(unit)
 
@@ -181,7 +181,7 @@ def _words(error: FarmError) -> str:
 
 
 async def _stop_while_busy(unit: str, timeout_s: float) -> None:
-    """Stop a service that may hang. Raises TimedOut if it does, or goes on for too long."""
+    """Stop a service that may hang. Raises TimedOut if the service hangs, or works for longer than `timeout_s`."""
     used_ns = (await systemd.show(unit)).used_ns
     while True:
         try:

@@ -11,7 +11,7 @@ from farmd.config.module import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 
 
 def clients_check(module: ModuleConfig) -> ModuleCheck | None:
-    """The module's check that asks at one of its VIPs; if there is a choice, one that needs an answer."""
+    """The module's check that asks at one of its VIPs. A check that needs an answer is preferred to a bare connect."""
     vips = {str(vip) for vip in module.vips}
     found = [check for check in module.checks if check.phase is CheckPhase.RUNNING and asked_at(check) in vips]
     return min(found, key=lambda check: check.kind is CheckKind.TCP and not check.speaks, default=None)

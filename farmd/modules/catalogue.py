@@ -31,7 +31,7 @@ _FOLDER = Path(__file__).parent / "ready"
 _LOOK_S = 2.0
 _NAMES = "53/udp"
 _OWN_NAME = "localhost"
-"""Most name servers know it, whatever else they know."""
+"""Most name servers know this name, whatever else they know."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,18 +41,18 @@ class ReadyModule:
     name: str
     title: str
     units: tuple[str, ...]
-    """The first that is installed here is taken."""
+    """The first of these units that is installed on this server is taken."""
     ports: tuple[str, ...]
-    """If the unit does not run, so that its ports cannot be seen."""
+    """The usual ports. They are taken if the unit listens on no port that other servers can reach."""
     affinity: str
     udp_affinity: str = ""
     only: tuple[str, ...] = ()
-    """Of what the unit listens on; none: all that others can reach."""
+    """Take only these of the ports that the unit listens on; empty: all that other servers can reach."""
     mode: str = "farm"
     also: tuple[str, ...] = ()
-    """Mode `mirror`: directories beside that of the data, if they are there; %i and %I are as in units."""
+    """Mode `mirror`: more directories to replicate, if they exist; %i and %I are as in units."""
     exclude: tuple[str, ...] = ()
-    """Mode `mirror`: what stays on its node."""
+    """Mode `mirror`: patterns of files that are not replicated."""
     usual: tuple[str, ...] = ()
     """Mode `mirror`: where its data usually are, perhaps behind a link. %i and %I are as in units."""
     settings_files: tuple[str, ...] = ()
@@ -60,9 +60,9 @@ class ReadyModule:
     speaks: str = ""
     """See `ModuleCheck`."""
     opened_by: str = ""
-    """What lets clients of other servers in, if the application's own default does not, nor `settings`."""
+    """The setting that lets clients of other servers in, if neither the application's default nor `settings` do."""
     settings: Mapping[str, str] = field(default_factory=dict)
-    """What stands in the unit's [Service] section instead of what is there."""
+    """Settings that override those in the unit's [Service] section."""
     settings_note: str = ""
     """What a person must know about `settings` before the module is added."""
     start_s: float = 0.0
@@ -92,7 +92,7 @@ def entries() -> list[ReadyModule]:
 
 
 async def found_here(taken: Collection[str]) -> dict[str, str]:
-    """The running unit of each entry for which one runs on this server, but for those in `taken`."""
+    """For each entry, the name of its unit that runs on this server. Units in `taken` are left out."""
     if not systemd.present():
         return {}
     units = [unit for unit in await systemd.running() if unit not in taken]
@@ -105,12 +105,12 @@ def _fits(entry: ReadyModule, unit: str) -> bool:
 
 
 def trial_script(services: Sequence[str]) -> str:
-    """What starts one of these units on a clone of its data; "" if no entry knows."""
+    """The script that starts one of these units on a clone of its data; "" if no entry has one."""
     return _script(services, lambda entry: entry.trial)
 
 
 def checkpoint_script(services: Sequence[str]) -> str:
-    """What has one of these units write what it has in memory; "" if no entry knows."""
+    """The command that has one of these units write its memory to disk; "" if no entry has one."""
     return _script(services, lambda entry: entry.checkpoint)
 
 
@@ -120,7 +120,7 @@ def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str
 
 
 def settings_of(services: Sequence[str]) -> dict[str, str]:
-    """What these units read when they start, and is not replicated: a digest by file."""
+    """A digest of each settings file that these units read when they start, and that is not replicated."""
     patterns = {
         one for entry in entries() for one in entry.settings_files if any(_fits(entry, unit) for unit in services)
     }
@@ -186,7 +186,10 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
 
 
 async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
-    """farmd disables nothing itself: the unit must start at boot again when the module is removed."""
+    """Advice to disable a unit that systemd starts at boot.
+
+    farmd disables nothing itself: the unit must start at boot again when the module is removed.
+    """
     if not (starter := await systemd.starter_at_boot(unit)):
         return []
     fails = f"systemd starts {unit} at boot, too, and that start will fail: only farmd gives it its data"
@@ -196,11 +199,11 @@ async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
 def _ports(
     entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyWishes, notes: list[str]
 ) -> tuple[str, ...]:
-    """Those that were named, that are open, or that are usual."""
+    """The module's ports: those that the person named, else those that the unit listens on, else the usual ones."""
     groups = [state.cgroup, *_containers(state.main_pid)]
     chosen = wanted.ports or _open_ports(groups, entry.only)
     if not chosen and entry.opened_by and (own := _open_ports(groups, entry.only, is_own=True)):
-        # Its check at the VIP would fail on each server, and stop it for good.
+        # The unit listens on loopback only. The check at the VIP would fail on each server, and stop the module.
         if not _settings(entry, unit):
             cause = "it answers programs on its own server only, so no client would reach it"
             raise BadRequest(unit, cause, f"Set {entry.opened_by}, restart it, then add it")
@@ -218,7 +221,10 @@ def _ports(
 
 
 async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
-    """The first is where its main process works: databases go to their data. Raises BadRequest if it does not run."""
+    """The directories of the unit's data. Raises BadRequest if the unit does not run, or if none is found.
+
+    The first is the working directory of the unit's main process: a database changes to the directory of its data.
+    """
     if not (state.main_pid or state.runs):
         raise BadRequest(unit, "it does not run, so its data cannot be found", f"Start it: systemctl start {unit}")
     found: list[str] = []
@@ -230,12 +236,12 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
 
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:
-    """Those that are there, for this unit."""
+    """Those of `paths` that are directories on this server, with %i and %I filled in for `unit`."""
     return [path for path in (_filled(one, unit) for one in paths) if Path(path).is_dir()]
 
 
 def _filled(text: str, unit: str) -> str:
-    """With what stands behind the unit's `@`."""
+    """`text` with %i and %I replaced by the unit's instance, which stands behind the `@` in its name."""
     instance = unit.removesuffix(".service").partition("@")[2]
     plain = re.sub(r"\\x([0-9a-f]{2})", lambda found: chr(int(found[1], 16)), instance.replace("-", "/"))
     return text.replace("%i", instance).replace("%I", plain)
@@ -244,7 +250,7 @@ def _filled(text: str, unit: str) -> str:
 def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
     lines = [f"nodes = {_list(nodes)}", f"directories = {_list(directories)}"]
     lines += [] if port == MIRROR_PORT else [f"mirror_port = {port}"]
-    if image:  # What the entry excludes comes along then. An application finds it after a power cut, too.
+    if image:  # An image also holds the files that the entry excludes. They are there after a power cut, too.
         return [*lines, f"image = {json.dumps(image)}"]
     return [*lines, *([f"exclude = {_list(entry.exclude)}"] if entry.exclude else [])]
 
@@ -273,14 +279,14 @@ def _open_ports(cgroups: Sequence[str], only: Collection[str], *, is_own: bool =
 
 
 def _groups(cgroups: Sequence[str]) -> set[int]:
-    """These control groups and all below them, as listeners name theirs."""
+    """The inode numbers of these control groups and of all below them: `listeners` names a group by that number."""
     tops = [mount() / cgroup.strip("/") for cgroup in cgroups if cgroup]
     folders = [folder for top in tops for folder in (top, *top.glob("**/"))]
     return {folder.stat().st_ino for folder in folders if folder.is_dir()}
 
 
 def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
-    """Those that this unit can have: some name what stands behind its `@`."""
+    """The entry's settings; none if they use %I and the unit has no instance behind an `@`."""
     return entry.settings if "@" in unit or "%I" not in "".join(entry.settings.values()) else {}
 
 
@@ -304,7 +310,7 @@ def _spoken(vip: Address, port: str, speaks: str) -> str:
 
 
 async def _check(vip: Address, port: str, notes: list[str]) -> str:
-    """The check that succeeds now: a name, a page, or else a connection."""
+    """The check for a port: a DNS question, else a page if one answers now, else a connection. "": no check."""
     if port == _NAMES:
         return await _name_check(vip, notes)
     number = port.partition("/")[0]
@@ -321,7 +327,7 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
 
 
 async def _name_check(vip: Address, notes: list[str]) -> str:
-    """Connections say little of a name server: the kernel takes them also when it hangs."""
+    """A DNS check; "" if the server does not answer it now. A TCP check would also pass when the server hangs."""
     try:
         async with asyncio.timeout(_LOOK_S):
             await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).look()

@@ -23,7 +23,7 @@ _FIRST_GOOD_S = 60.0
 
 
 class ModuleChecks:
-    """Those of one module. What follows from them is decided elsewhere (`farmd.modules.decisions`)."""
+    """The checks of one module. `farmd.modules.decisions` decides what follows from them."""
 
     def __init__(
         self,
@@ -42,23 +42,23 @@ class ModuleChecks:
 
     @property
     def group(self) -> ControlGroup:
-        """The scripts that check run below it."""
+        """The control group below which the scripts of checks run."""
         return ControlGroup(self._group)
 
     async def begin(self) -> None:
-        """End what a farmd left that was killed."""
+        """Kill the scripts of checks that a killed farmd has left running."""
         await self.group.kill()
 
     def end(self) -> None:
-        """Look no more."""
+        """Stop all checks."""
         for _, watch in self._watches.values():
             watch.stop()
         self._watches.clear()
 
     def set(self, name: str, state: ResourceState) -> None:
-        """A script says how something is."""
+        """A script sets the state of the resource `name`."""
         if any(check.goes_on and check.resource == name for check in self._config.checks):
-            # 1. The application stops, and its checker sees that. 2. The checker is ended, and then its word arrives.
+            # Ignore a checker that was ended: its report that the application has stopped may arrive late.
             watch = self._watches.get(name, (None, None))[1]
             if isinstance(watch, LoopingScript):
                 watch.set(state)
@@ -88,7 +88,10 @@ class ModuleChecks:
         return (not bad if is_known else None), bad
 
     def follow(self, machine: ModuleMachine, *, is_new: bool) -> None:
-        """Let those look that are about the module's state now. `is_new`: its application was started just now."""
+        """Run the checks that belong to the module's state now, and stop the others.
+
+        `is_new`: this farmd has started the application, so its first good answer may take a while.
+        """
         before = machine.state is not ModuleState.STOP or machine.busy is not None
         phases = {CheckPhase.BEFORE: before, CheckPhase.RUNNING: machine.serves}
         known = set(self._watches)

@@ -54,7 +54,7 @@ class Due:
 
 
 def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
-    """The module's own rules, then a default one for each check whose label the module does not use itself."""
+    """The module's own rules, then a default rule for each check, unless an own rule has the same label."""
     own = parse_rules(config.failover)
     if not config.default_rules:
         return own

@@ -41,8 +41,11 @@ from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
 
 _REST_S = 0.15
-"""Before an order stops an application that is well. The kernel resets the connections that still wait for it to accept
-them; by then other nodes have its new clients, and it has accepted the last of its own."""
+"""The pause before an order stops an application that is well.
+
+The stop resets the connections that the application has not accepted yet. During the pause, other nodes take the new
+clients, and the application accepts the last of its own.
+"""
 
 
 class ModuleKeeper:
@@ -59,9 +62,9 @@ class ModuleKeeper:
         """Called when the application may have started or stopped."""
         self.first_mark = folder / memory.FIRST
         self.hand_over: Callable[[], bool] = lambda: False
-        """Lets the module's other node have it; False: none can take it now."""
+        """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
         self.has_begun = False
-        """It is known what runs here, and what shall."""
+        """`begin` has ended: the keeper knows whether the application runs, and whether it shall run."""
         self.obstacle = ""
         """What keeps farmd from looking after the module."""
         self._far: Mapping[str, ResourceState] = {}
@@ -70,7 +73,7 @@ class ModuleKeeper:
         self._file = memory.MemoryFile(folder, lambda text: outside.tell("module.forgetful", text))
         is_known = self._file.now.since and self._file.is_of_this_boot
         self.since = self._file.now.since if is_known else utc_text()
-        """When its scripts last started or stopped it."""
+        """When the module's scripts last started or stopped the application."""
         group = f"{config.name}-{self._file.now.group}"
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
         self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", self._judge)
@@ -90,7 +93,7 @@ class ModuleKeeper:
         """`allow` has killed the application, and not allowed it since. A second kill would hit its stop scripts."""
         self._rest: asyncio.TimerHandle | None = None
         self._only: tuple[str, ...] = ()
-        """The services that the next restart is about; none: all."""
+        """The services that the next restart is about; empty: all services."""
         self._orders: list[tuple[str, str]] = []
         """What people have ordered before `has_begun`."""
         self._ordered = asyncio.Event()
@@ -105,13 +108,13 @@ class ModuleKeeper:
         await self.checks.begin()
         if await self._configure():
             await self._take_up()
-        else:  # It is not written down as stopped: its next version may be better.
+        else:  # Do not record the module as stopped: its next version may be better.
             self._settle_share()
             self.on_change()
         self.has_begun = True
         orders, self._orders = self._orders, []
         for order in orders:
-            with suppress(Refused):  # `restart`, and it does not run.
+            with suppress(Refused):  # The order was `restart`, and the module is stopped.
                 self.order(*order)
 
     async def _take_up(self) -> None:
@@ -143,7 +146,7 @@ class ModuleKeeper:
             self._execute(self.machine.start())
 
     async def _configure(self) -> bool:
-        """Run `config` and `postconfig` once for each new version of the module; False if one says no."""
+        """Run `config` and `postconfig` once for each new version of the module; False if one of them fails."""
         digest = memory.digest_of(self.config.folder)
         if digest == self._file.now.configured:
             return True
@@ -162,7 +165,7 @@ class ModuleKeeper:
         return True
 
     def end(self) -> None:
-        """farmd ends: look no more, and leave the application as it is."""
+        """farmd ends: stop the checks, and leave the application as it is."""
         self.checks.end()
         if self._work is not None:
             self._work.cancel()
@@ -203,19 +206,19 @@ class ModuleKeeper:
             self._execute(machine.order(ModuleAction(verb)))
 
     def pause(self, paused: bool) -> None:
-        """While a person works at the application, nothing follows from its checks but where its clients go."""
+        """Pause or resume the checks. Paused checks still decide where clients go, but stop no running application."""
         self._file.write(replace(self._file.now, paused=paused))
         if self.has_begun:
             self._judge()
 
     def tell_far(self, resources: Mapping[str, ResourceState]) -> None:
-        """How it is on other nodes, as far as failover rules ask."""
+        """Take the states of the resources on other nodes that failover rules ask about."""
         if resources != self._far:
             self._far = resources
             self._judge()
 
     def set_at_boot(self, policy: BootPolicy) -> None:
-        """On this node, and until somebody says otherwise."""
+        """Set what the module does at boot on this node. This overrides module.toml until a person changes it."""
         self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
 
     def allow(self, allowed: bool, *, at_once: bool) -> None:
@@ -259,7 +262,7 @@ class ModuleKeeper:
 
     @property
     def at_boot(self) -> BootPolicy:
-        """What it does when this server starts."""
+        """What the module does when this server starts."""
         return BootPolicy(self._file.now.at_boot or self.config.boot)
 
     @property
@@ -321,7 +324,7 @@ class ModuleKeeper:
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.tell("module.failed", f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
-            self.hand_over()  # This node never gives up for a lack, so the other node would never get its turn.
+            self.hand_over()  # This node retries for ever after a lack, so the other node would never get its turn.
         self._started = True
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)

@@ -37,5 +37,5 @@ class LoopCounter:
         return [now_s - at for at in self._at if now_s - at < self.interval_s]
 
     def restore(self, ages_s: list[float], now_s: float) -> None:
-        """Take over what `remaining` told a file."""
+        """Count again the actions whose ages `remaining` gave for the module's file."""
         self._at = sorted(now_s - age for age in ages_s)

@@ -42,7 +42,10 @@ class Readiness(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Obstacle:
-    """Why a node cannot serve the module now, and what people can do about that; "" if it passes by itself."""
+    """Why a node cannot serve the module now, and what people can do about that.
+
+    `way_out` is "" if the obstacle passes by itself.
+    """
 
     why: str
     way_out: str = ""
@@ -116,7 +119,7 @@ TRANSITIONS: tuple[Transition, ...] = (
 
 _TABLE = {(row.source, row.target, row.action): row for row in TRANSITIONS}
 MOST_REST_S = 60.0
-"""Between two starts of an application that does not start, and that no other node can run."""
+"""The longest pause before an application that fails again and again is started anew."""
 _FOR_GOOD = "stopped for good"
 RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 """States in which the application runs."""
@@ -171,12 +174,12 @@ class ModuleMachine:
         self.allowed = mode is not ModuleMode.MIRROR
         """Whether the application may run on this node: of a mirror's two nodes only on the primary."""
         self.others_can = True
-        """Another node could run it instead, or, in mode farm, serves its clients. While none does it is not given up
-        here, but tried again and again."""
+        """Another node could run the application instead, or, in mode farm, serves its clients. While that is not so,
+        this node does not give the application up, but starts it again and again."""
         self.rests_for = ""
-        """Why it starts only after a while; "" if it does not wait for that."""
+        """Why the application starts only after a pause; "" if there is no pause."""
         self._in_vain = 0
-        """How often it has failed since it was well."""
+        """How often the application has failed since it was last well."""
         self._due = ModuleAction.NONE
 
     @property
@@ -187,7 +190,7 @@ class ModuleMachine:
 
     @property
     def gave_up(self) -> bool:
-        """It was stopped because restarts did not help, and nobody has started it since."""
+        """The module was stopped because restarts did not help, and nobody has started it since."""
         return not self.wanted and self.trouble.startswith(_FOR_GOOD)
 
     @property
@@ -203,14 +206,15 @@ class ModuleMachine:
     def allow(self, allowed: bool, *, at_once: bool = False) -> list[ModuleCommand]:
         """The application may run on this node, or must not. That is no failure and is not counted as one.
 
-        `at_once`: its files are gone, so it may have failed for that reason, and what was counted does not count.
+        `at_once`: the application is killed, mostly because its files are gone. It may have failed for that reason,
+        so the count of its failures is reset.
         """
         if allowed is self.allowed:
             return []
         if at_once:
             self.loops.reset()
         self.allowed, self._in_vain = allowed, 0
-        if allowed or self._running_state is not ModuleState.ALONE:  # Mode light: the rest gives another node its turn.
+        if allowed or self._running_state is not ModuleState.ALONE:  # Mode light: the pause lets another node try.
             self.rests_for = ""
         return self._advance()
 
@@ -241,7 +245,7 @@ class ModuleMachine:
         """Whether another node could run the application now, or, in mode farm, serves its clients."""
         before, self.others_can = self.others_can, can
         if can and not before:
-            if self._is_farm:  # What was wrong may be over everywhere; what was counted until then says little.
+            if self._is_farm:  # The fault may be over on all nodes, so the failures counted so far say little.
                 self.loops.reset()
             return self.rested()
         return self.start() if self._is_farm and not can and self.gave_up else []
@@ -254,19 +258,21 @@ class ModuleMachine:
     def fail(
         self, action: ModuleAction, cause: str, now_s: float, *, may_stay_ill: bool = False, starts: bool = False
     ) -> list[ModuleCommand]:
-        """Something is wrong and `action` shall mend it; the one that is too many stops the module instead.
+        """Something is wrong, and `action` shall mend it. After too many actions the module is stopped instead.
 
-        `may_stay_ill`: the application runs and gives bad answers, and other nodes have its clients. Then it is left
-        running instead: what ails it may be a database that comes back, and so would the application.
-        `starts`: it did not even start.
+        The module is not stopped for that while `others_can` is False.
+
+        `may_stay_ill`: the application runs and gives bad answers, and other nodes have its clients. Then too many
+        actions leave the application running: the cause may be a database, and the application recovers with it.
+        `starts`: the application did not even start.
         """
         if action is ModuleAction.NONE or not self.wanted:
             return []
         if not self.allowed:
-            return self._advance()  # It ends anyway.
+            return self._advance()  # The application is being stopped anyway.
         if action is ModuleAction.STOP:
             return [*self._give_up("module.stopped", f"stopped: {cause}", cause), *self._advance()]
-        # What it waits for comes back by itself: four broken cables in a day must not need a person.
+        # `wait` is not counted: its cause passes by itself, and four broken cables in a day must not need a person.
         is_counted = action is not ModuleAction.WAIT
         if is_counted and not self.loops.allow(now_s) and (may_stay_ill or self.others_can):
             if may_stay_ill:
@@ -277,7 +283,7 @@ class ModuleMachine:
             return [*self._give_up("module.gave_up", text, cause), *self._advance()]
         rest: list[ModuleCommand] = []
         if is_counted and self._in_vain and (not self.others_can or (self._is_farm and starts)):
-            # Some seconds later there may be memory again, or a disk that was late. Clients have other nodes, or none.
+            # Pause first: memory or a late disk may be there soon. Other nodes serve the clients, or no node can.
             rest = [Rest(min(2.0**self._in_vain, MOST_REST_S))]
             where = "" if self.others_can else "no other node can run it, so "
             self.rests_for = f"{where}it is tried again and again: {cause}"

@@ -23,7 +23,7 @@ from farmd.modules.machine import RUNNING, ModuleMachine
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
 FIRST = "first"
-"""This file is there until the module's new mirror has begun: this server's files are its content, as somebody said."""
+"""A person has chosen this server's files as the first copy of a new mirror. The file is there until it has begun."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +41,19 @@ class ModuleMemory:
     group: str = field(default_factory=lambda: secrets.token_hex(4))
     """The end of the control group's name."""
     configured: str = ""
-    """A digest of the files with which the script `postconfig` has run."""
+    """A digest of the module's files when the scripts `config` and `postconfig` last succeeded."""
     loops: tuple[float, ...] = ()
     """How many seconds ago each counted restart was."""
     trouble: str = ""
-    """Why it was stopped for good, until somebody starts it."""
+    """Why the module was stopped for good; "" again when somebody starts it."""
     paused: bool = False
-    """Nothing follows from its checks, until somebody lets them go on."""
+    """A person has paused the module's checks: they stop no running application."""
     at_boot: str = ""
     """What a person wants at boot instead of what module.toml says; "" if nothing else."""
     services: tuple[str, ...] = ()
     """The systemd units that farmd has started for it."""
     since: str = ""
-    """When its scripts last started or stopped it, in UTC."""
+    """When the module's scripts last started or stopped the application, in UTC."""
 
 
 class MemoryFile:
@@ -68,7 +68,7 @@ class MemoryFile:
 
     @property
     def is_of_this_boot(self) -> bool:
-        """The server has not been started anew since it was written."""
+        """The server has not been rebooted since the file was written."""
         return self.now.boot == boot_id()
 
     @property
@@ -113,7 +113,7 @@ def digest_of(folder: Path) -> str:
 
 
 def _content(path: Path) -> bytes:
-    """Scripts run with all rights; farmd may not read a file of another user's, and knows when it was changed."""
+    """The file's content, or its time of change if farmd may not read the file. Scripts may: they have all rights."""
     try:
         return path.read_bytes()
     except PermissionError:
@@ -121,9 +121,9 @@ def _content(path: Path) -> bytes:
 
 
 def load(folder: Path) -> ModuleMemory:
-    """What was written last; a new one if there is none, or if it cannot be understood.
+    """What the module's file says; a new `ModuleMemory` if the file is missing or cannot be understood.
 
-    Raises OSError at a lack of descriptors or memory: a new one would overwrite what the file says.
+    Raises OSError if farmd lacks descriptors or memory: a new `ModuleMemory` would overwrite what the file says.
     """
     with may_be_gone(), suppress(ValueError, KeyError, TypeError):
         data = json.loads((folder / _FILE).read_text())
@@ -145,21 +145,23 @@ def load(folder: Path) -> ModuleMemory:
 
 
 def forget(folder: Path, *, is_left: bool = False) -> None:
-    """Forget a module that is not in the configuration any more: one of its name that comes later is new.
+    """Forget a module that is not in the configuration any more: a later module of that name starts afresh.
 
-    `is_left`: its mirror is still there, and whoever ends that needs to know whether the module ran.
+    `is_left`: the module's mirror is still there. Then the state file stays: to end the mirror, farmd needs to know
+    whether the module ran.
     """
     for name in (FIRST,) if is_left else (_FILE, FIRST):
         (folder / name).unlink(missing_ok=True)
 
 
 def save(folder: Path, memory: ModuleMemory) -> None:
-    """Write it; durably if it says something new to the next boot. Raises FarmError."""
+    """Write the module's file; durably if it says something new to the next boot. Raises FarmError."""
     text, before = json.dumps(asdict(memory)), load(folder)
     passing = replace(memory, settled=before.settled, rests=before.rests, loops=before.loops, since=before.since)
     with writing(folder / _FILE, MAKE_ROOM):
         if memory.wanted and passing == before and len(memory.loops) == len(before.loops):
-            # A takeover would wait for a sync. This boot finds it without; and what no boot finds is started.
+            # No sync: it would delay a takeover. Until a reboot farmd reads the new file without a sync. If a power
+            # cut loses the file, the module counts as new, and the boot policy `auto` starts a new module.
             new = folder / f"{_FILE}.new"
             new.touch(mode=0o600)
             new.write_text(text)

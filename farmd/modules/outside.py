@@ -29,15 +29,15 @@ class GiveClients(Protocol):
     """Gives the module's clients to this node, or away from it, with the reason."""
 
     def __call__(self, serves: bool, reason: str, *, is_ordered: bool) -> None:
-        """`is_ordered`: a person wants it so. Never raises."""
+        """`is_ordered`: no failure and no bad check is the reason. Never raises."""
 
 
 class OtherNodes(Protocol):
-    """What decides on which node a module runs that runs on one at a time."""
+    """Decides which node runs a module that runs on one node at a time."""
 
     @property
     def obstacle(self) -> Obstacle:
-        """What keeps it from running here."""
+        """What keeps the module from running here."""
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """The module's state on this node, as people know it; `state` is that of its application."""
@@ -55,4 +55,4 @@ class DaemonCalls:
     reached: Callable[[str], str]
     """See `CheckContext`."""
     socket: Path
-    """The local API's, for the module's scripts."""
+    """The socket of the local API, for the module's scripts."""

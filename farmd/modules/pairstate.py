@@ -17,7 +17,7 @@ class PairState(StrEnum):
     ALONE = "ALONE"
     PRIM = "PRIM"
     FENCED = "FENCED"
-    """Primary without a lease: the kernel lets nobody in until it is back."""
+    """Primary without a lease: the kernel lets no client in until the lease is back."""
     HANDING = "HANDING"
 
 
@@ -40,7 +40,7 @@ PAIR_TRANSITIONS: Transitions = {
     (PairState.HANDING, PairState.WAIT): "handed over",
     (ANY, PairState.WAIT): "the copy is not primary any more, or its agent hangs",
 }
-"""The ways of the histories in `tests/sim/joint`.
+"""The transitions that the simulated histories in `tests/sim/joint` take.
 
 The machine decides by what it sees now. If much has changed between two looks, it takes several rows in one step.
 """

@@ -42,7 +42,7 @@ class ScriptEnd:
     log: Path
     timed_out: bool = False
     complaint: str = ""
-    """What it told people itself, by `safekit printe`."""
+    """The error that the script itself reported, by `safekit printe`."""
 
     @property
     def trouble(self) -> str:
@@ -75,7 +75,7 @@ class ScriptRunner:
         self._conf = folder / "conf"
         self.environment = _environment(config, folder, socket)
         self.complaint: str | None = None
-        """What the script that runs now has told people to be wrong; None: none runs."""
+        """The error that the running script has reported; "" if it has reported none, None if no script runs."""
 
     def has(self, script: str) -> bool:
         """Whether the module has this script."""
@@ -102,7 +102,7 @@ class ScriptRunner:
         try:
             log = await asyncio.to_thread(self._new_log, script)  # The disk may hang, and other modules go on.
         except OSError:
-            log = Path(os.devnull)  # Also where the disk takes no new file an application can be stopped.
+            log = Path(os.devnull)  # farmd must be able to stop an application even if the disk takes no new file.
         began = time.monotonic()
         argv = self.group.command([str(self._config.scripts / script), *arguments])
         description = f"farmd module {self._config.name}: {script}"
@@ -137,7 +137,10 @@ class ScriptRunner:
             )
 
     def output(self, run: str, offset: int) -> ScriptOutput:
-        """What a run wrote from `offset` on; negative: so many bytes before its end. An unknown run is the newest."""
+        """What a run wrote from `offset` on. A negative offset counts from the end of the log.
+
+        If `run` is unknown, the newest run is taken.
+        """
         logs = {log.name: log for log in self._every_log()}
         if not logs:
             return ScriptOutput((), "", "", 0)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which node runs a module of mode `light`: one at a time, and another when that one is lost. Pure.
 
-The view says who has the module's clients, and who cannot have them. All nodes see the same view, so all name the same
-one, and nobody has to be asked. Two can start it if a node comes back in the very moment of a takeover; the view then
-names one, and the other stops. Clients have one owner all the time.
+The view says who has the module's clients, and who cannot have them. All nodes see the same view, so all choose the
+same node without asking each other. Two nodes can start the application if a node comes back in the very moment of a
+takeover. The view then names one of them, and the other stops the application. Clients have one owner all the time.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ class OwnerSeen:
 
     me: NodeId
     allowed: bool
-    """The application may run here, by what was said last; or runs, since before farmd was started."""
+    """The last decision allowed the application here, or the application has run here since before farmd started."""
     has_lease: bool
-    """This node has a lease under a started view: what it sees is how it is."""
+    """This node has a lease under a started view, so its view is the current one."""
     owners: frozenset[NodeId] = frozenset()
     """Members that have a weight in the module's group."""
     able: frozenset[NodeId] = frozenset()
@@ -39,11 +39,11 @@ class SingleOwner:
     why: str = "it is not known yet which node runs it"
     """What keeps the application from running here; "" if nothing does."""
     is_elsewhere: bool = False
-    """Another node runs it, or may do so: here nobody else may start it either."""
+    """Another node runs the application, or may do so. Then neither systemd nor a person may start it here."""
     _is_able: bool = False
-    """It could run here, if nobody else did."""
+    """This node could run the application if no other node did."""
     _lease_s: float | None = None
-    """When there was a lease last; at first, when that was asked first."""
+    """When this node last had a lease. Before its first lease: when `look` was first called."""
 
     @property
     def obstacle(self) -> Obstacle:
@@ -51,15 +51,15 @@ class SingleOwner:
         return Obstacle(self.why)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Where another node runs it this one is ready to take over."""
+        """The module's state for people: SECOND if this node could run the module, but another node is chosen."""
         if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and self._is_able:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness
 
     def look(self, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
-        """Whether it may run here now.
+        """Whether the application may run here now.
 
-        Without a lease what was allowed stays so for PATIENCE_S: a blink of the network restarts nothing.
+        Without a lease the last decision holds for PATIENCE_S, so a short loss of the network restarts nothing.
         """
         if not seen.has_lease:
             self._lease_s = now_s if self._lease_s is None else self._lease_s
@@ -69,7 +69,7 @@ class SingleOwner:
             return False
         self._lease_s = now_s
         self._is_able = seen.me in seen.able
-        # An owner that cannot run it any more gives the clients up first; nobody starts beside it.
+        # An owner that cannot run the module any more must give its clients up before another node is chosen.
         chosen = min(seen.owners or seen.able, default=None)
         if chosen is None:
             self.why = "no node can run it"

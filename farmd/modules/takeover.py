@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which of its two nodes runs a module of mode `mirror`: one node's side of it as a pure machine.
 
-Three others decide, and this machine only puts their decisions in order. The *register* decides whose data count: a
+This machine only puts three outside decisions in order. The *register* decides whose data count: a
 promotion is refused on a node that lacks anything that was acknowledged. The *view* and its lease decide who has the
 module's clients. A *person* decides about loss.
 
@@ -22,20 +22,20 @@ from farmd.modules.pairstate import PairState
 BOOT_PATIENCE_S = 3.0
 """After a start the other node, which may have newer data, gets this long to appear."""
 IDLE_PATIENCE_S = 0.3
-"""Both are there and nobody serves: the last primary starts again after this long."""
+"""Both copies are connected and neither is primary: the last primary starts again after this long."""
 OTHER_PATIENCE_S = 5.0
-"""... and the other node after this long."""
+"""As `IDLE_PATIENCE_S`, for the node that was not the last primary."""
 SILENT_PATIENCE_S = 10.0
-"""The other node is in the view, and its copy has not answered for this long. The register knows whether it serves."""
+"""The wait before a promotion if the other node is in the view with a silent copy, or if the module is stopped here."""
 FENCED_S = 1.5
-"""The primary has been out of the view for so long, and its copy answers: it is asked to hand over."""
+"""A primary that has been out of the view, or has not wanted the module, for so long is asked to hand over."""
 UNFENCED_S = 1.0
 """Behind a balancer, clients' requests still reach a primary without a lease. After so long its application ends:
 sooner than the other node can have clients, and later than a view needs to start."""
 RETURN_S = 10.0
 """For this long both copies have to be in sync before the module goes back to its default primary."""
 RETRY_S = 2.0
-"""Between two attempts after a refusal."""
+"""The wait before an order that the mirror has refused is given again."""
 
 
 class CopyRole(StrEnum):
@@ -47,7 +47,7 @@ class CopyRole(StrEnum):
     TARGET = "target"
     """It follows a primary and lacks something."""
     IDLE = "idle"
-    """Neither."""
+    """The copy is not primary, and follows no primary."""
     AWAY = "away"
     """Its process does not run, starts, or changes its role now."""
     SILENT = "silent"
@@ -63,15 +63,15 @@ class CopySeen:
     obstacle: Obstacle | None = None
     """Why this copy cannot serve before somebody does something; None if it can."""
     hangs: bool = False
-    """It is silent, and counts as one that will not answer any more."""
+    """The agent is silent, and farmd expects no answer from it any more."""
     connected: bool = False
     """The other node's copy answers."""
     peer_serves: bool = False
-    """... and is primary."""
+    """The other node's copy answers, and is primary."""
     served_last: bool = False
     """This node was the last primary that this copy knows of."""
     is_full: bool = False
-    """Its disk has no room left."""
+    """This copy's disk has no room left."""
     peer_is_full: bool = False
     peer_cannot_serve: bool = False  # The other node cannot reach the arbiter, or cannot write.
     runs_there: bool = False
@@ -91,7 +91,7 @@ class PairSeen:
     wanted: bool
     """The module shall run on this node: nobody stopped it here, and it did not fail too often."""
     runs: bool
-    """The application runs here, or is on its way to or from that."""
+    """The application runs here, or is being started or stopped here."""
     drained: bool = False
     peer_drained: bool = False
     peer_wanted: bool = True
@@ -116,7 +116,7 @@ class DirectMirror:
 
 @dataclass(frozen=True, slots=True)
 class AllowApplication:
-    """Whether the application may run here. `at_once`: its files are gone, so it is killed and not asked to stop."""
+    """Whether the application may run here. `at_once`: kill the application, and do not ask it to stop."""
 
     allowed: bool
     at_once: bool = False
@@ -155,12 +155,12 @@ class TakeoverMachine:
         """`peer` is what people call the other node.
 
         `manual` and `only_person` say why only a person can decide; None if that is not so.
-        `manual`: whether the module moves at all. `only_person`: whether a silent node serves, which no register knows.
+        `manual`: a person decides each move. `only_person`: a person decides if the other node is silent.
         `is_fenced`: this node's kernel lets nobody reach the application without a lease.
         """
         self.state = PairState.WAIT
         self.why = "farmd has just begun to manage it, and does not know its role yet"
-        """Why the module does not run here, or what is on its way."""
+        """Why the module does not run here, or which change is under way."""
         self._way_out = ""
         self._peer = peer
         self._by_itself, self._manual, self._only_person = manual is None, manual, only_person
@@ -170,13 +170,13 @@ class TakeoverMachine:
         """The order that the mirror has not answered yet."""
         self._peer_was_there = False
         self._had_everything = False
-        """This copy was in sync with a primary when that was last heard of."""
+        """This copy was in sync when this node last saw a primary on the other node."""
         self._nobody_since_s: float | None = None
         """Since when nobody serves, as far as this node sees."""
         self._in_sync_since_s: float | None = None
         self._gave_back = False
         self._fenced_since_s: float | None = None
-        """Since when the other node is primary without being in the view."""
+        """Since when the other node is primary but is out of the view, or does not want the module."""
         self._has_asked = False
         self._retry_at_s = 0.0
         self._refusal: Obstacle | None = None
@@ -192,14 +192,14 @@ class TakeoverMachine:
         return Obstacle(self.why, self._way_out if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:
-        """A person wants the other node to be primary."""
+        """A person or a failover rule wants the other node to be primary."""
         self._handing = True
 
     def look(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """What is due now."""
+        """The commands that follow from what this node sees now."""
         if seen.copy.role is CopyRole.SILENT:
             if self.state is PairState.SECOND:
-                self.why = "its mirror does not answer"  # So it is not ready: the primary may have gone on alone.
+                self.why = "its mirror does not answer"  # Not ready: the primary may have gone on alone.
             if not (seen.copy.hangs and seen.runs and seen.peer_in_view):
                 return []
             # The other node may serve soon, and the application would go on answering with old data beside it.
@@ -210,11 +210,11 @@ class TakeoverMachine:
         if seen.in_view:
             has_left, self._peer_was_there = self._peer_was_there and not seen.peer_in_view, seen.peer_in_view
             if has_left and seen.copy.connected:
-                # The mirror would wait for seconds until it takes the silence for a loss. Once: a copy that answers
-                # again is there, whatever has become of its node's membership.
+                # The mirror would wait for seconds until it takes the silence for a loss. Tell the mirror only once:
+                # a copy that answers again is alive, even if its node is not in the view.
                 return [self._direct(MirrorVerb.PEER_GONE)]
         elif seen.copy.connected and seen.copy.peer_serves:
-            self._peer_was_there = True  # It may die before this node, which has just started, is in a view with it.
+            self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
         if seen.copy.role is CopyRole.PRIMARY:
             is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
             news = [TellPair("module.takes_over", f"takes over: {self._peer} was primary, but did not serve it")]
@@ -222,7 +222,7 @@ class TakeoverMachine:
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
         if seen.runs:
-            # Nothing else before it is gone: it could open files by name that the next promotion mounts.
+            # End the application first: it could open files by name that the next promotion mounts.
             self._wait(Obstacle("its application ends: this node is not primary any more"))
             return [AllowApplication(False, at_once=True)]
         return self._as_other(now_s, seen)
@@ -246,9 +246,9 @@ class TakeoverMachine:
         return [TellPair("module.refused", f"cannot {_WORDS[verb] if verb else 'go on'}: {refusal.why}")]
 
     def is_for_peer(self, seen: PairSeen) -> bool:
-        """This node serves alone and may not run the module; the silent other one may have the data."""
+        """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
         is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.copy.connected)
-        # A refusal without a way out is no word about data: the register did not answer, for example.
+        # A refusal without a way out says nothing about the data: the register did not answer, for example.
         may_not = self._refusal.way_out if self._refusal else self._obstacle(seen)
         return is_alone and seen.copy.role is CopyRole.IDLE and bool(may_not)
 
@@ -277,7 +277,7 @@ class TakeoverMachine:
             if self._refusal is None:
                 return [TellPair("module.hands_over", f"goes to {self._peer}: {why}"), *self._leave(now_s, seen)]
         if seen.wanted and not seen.copy.in_sync:
-            self._handing = False  # The other node was lost meanwhile. To give the copy up would only take longer.
+            self._handing = False  # The other node was lost meanwhile, so the module stays here.
         if self._handing or not seen.wanted:
             return self._leave(now_s, seen)
         if not seen.in_view:
@@ -295,7 +295,7 @@ class TakeoverMachine:
         return [AllowApplication(False, at_once=True)]
 
     def _why_to_leave(self, seen: PairSeen) -> str:
-        """Why the other node shall have the module, which can take it; "" if it stays."""
+        """Why the module shall go to the other node; "" if there is no reason, or if that node cannot take it."""
         if not (self._by_itself and can_hand_over(seen)):
             return ""
         if seen.drained:
@@ -313,7 +313,7 @@ class TakeoverMachine:
         elif _is_unfit_there(seen):
             return
         elif self._peer_is_default and not self._gave_back and seen.in_view and seen.peer_in_view:
-            # Once: if it comes back at once, the other node does not want it now.
+            # Give the module back only once: if it returns at once, the other node does not want it now.
             self._handing = self._gave_back = now_s - self._in_sync_since_s >= RETURN_S
 
     def _leave(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
@@ -321,11 +321,11 @@ class TakeoverMachine:
         if seen.runs:
             return [AllowApplication(False)]
         if not seen.copy.in_sync or now_s < self._retry_at_s:
-            return []  # Without what this copy has the other node cannot serve: it stays primary until that has it.
-        is_unwanted_there = not seen.wanted and (self._went or not seen.peer_wanted)  # It would come and go for ever.
+            return []  # This copy stays primary until the other copy has all data: else that one could not serve.
+        is_unwanted_there = not seen.wanted and (self._went or not seen.peer_wanted)  # Swaps would never end.
         return [self._direct(MirrorVerb.DEMOTE if is_unwanted_there else MirrorVerb.SWAP)]
 
-    # ---- the other ----
+    # ---- the node that is not primary ----
 
     def _as_other(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         copy = seen.copy
@@ -354,7 +354,7 @@ class TakeoverMachine:
         return [*news, self._direct(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """Its engine hangs, and its copy goes on. Or farmd was stopped there: nobody would start the application."""
+        """Ask the primary to hand over if its engine hangs while its copy goes on, or if its farmd was stopped."""
         is_left = not (seen.peer_in_view and seen.peer_wanted)
         is_fenced = seen.in_view and is_left and seen.copy.in_sync and seen.wanted and self._by_itself
         if not is_fenced or self._fenced_since_s is None:

@@ -22,7 +22,10 @@ _LIBRARY = re.compile(r"=> (/\S+) \(")
 
 
 async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> None:
-    """Until cancelled. What cannot be found or read is left out: the start reads it then."""
+    """Read the programs of `services` again and again while this node is a standby, until cancelled.
+
+    A file that cannot be found or read is left out.
+    """
     while True:
         if is_standby():
             with suppress(FarmError, OSError):  # To ask for the units each time keeps systemctl in memory, too.

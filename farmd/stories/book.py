@@ -13,7 +13,7 @@ QUIET_MS = 4_000
 FIRST_MS = 8_000
 """A story that goes on is told after this time, as far as it is known. It is told again when it is over."""
 LONGEST_MS = 600_000
-"""Then it is over in any case. What comes later is another story."""
+"""After this time a story is over in any case. What comes later is another story."""
 BEFORE_MS = 30_000
 """How long before a story its cause may lie."""
 _BLINK_MS = 1_000
@@ -30,7 +30,7 @@ UNWATCHED = "unwatched"
 SWAP = "module.swap_requested"
 """A person has ordered a handover. If the event has a cause, the other node has asked for it, after a failure."""
 STANDBY = "module.standby"
-"""It belongs to no story: stories take each node that has events of a module for a node that ran it."""
+"""This event belongs to no story: stories take each node that has events of a module for a node that ran it."""
 TROUBLES = (
     TAKEOVER,
     "module.hands_over",
@@ -51,7 +51,7 @@ TROUBLES = (
     "host.mended",
 )
 MIRROR_ENDS = ("mirror.stepped-down", "mirror.disk-failed", "mirror.process.lost", "mirror.process.hangs")
-"""They take the module's files away, so its application fails, too."""
+"""These events take the module's files away, so its application fails, too."""
 _AWAITED = {
     "service.lost": "service.back",
     "service.silent": "service.heard",
@@ -62,7 +62,7 @@ _AWAITED = {
 _IN_VAIN = (TAKEOVER, "module.refused")
 """A story that began with a takeover awaits no further event once that takeover is refused."""
 LEAVES = ("member.drained", "member.left")
-"""A node gives its clients away in order."""
+"""Events of a node that gives its clients away as planned, not by a failure."""
 _OF_VIEWS = ("view.started", "failover.done", "clients.answered", "member.failed", "share.given", "share.taken")
 """Every story that is open gets these events."""
 
@@ -74,7 +74,7 @@ class Draft:
     ident: str
     """NODE-NUMBER, by the event with which it began."""
     module: str
-    """What it is about; "" if it is about nodes."""
+    """The module that the story is about; "" if the story is about nodes."""
     nodes: tuple[str, ...]
     """Where it happened: the nodes that were lost, or the one where the module is."""
     began_ms: int
@@ -89,13 +89,13 @@ class Draft:
     is_told: bool = False
     """Whether it was told while it still went on."""
     known: str = ""
-    """What people have read of it."""
+    """The text of this story that people have been told already."""
     late_ms: int = 0
     """How late farmd heard of its first event. The times after which it is told count from then."""
 
     @property
     def may_begin_earlier(self) -> bool:
-        """Whether it begins when a lost node was last heard, which is before anybody noticed."""
+        """Whether the story begins when a lost node was last heard, which is before any node noticed the loss."""
         return not self.module or self.kind == TAKEOVER
 
 
@@ -138,7 +138,7 @@ class StoryBook:
             self._begin(number, moment, module, self._me, ordered=ordered and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
-        """Stories to be told now. Those that are over are in the book no more."""
+        """The stories to be told now. Those that are over are removed from the book."""
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
             if (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:

@@ -36,7 +36,7 @@ class Moment:
 
     @property
     def member(self) -> str:
-        """The node that it is about, if that is not the one that says it."""
+        """The node that the event is about, which need not be the node that reports it; "" if it names none."""
         return str(self.data.get("member", ""))
 
     @property
@@ -47,14 +47,14 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class FarmNames:
-    """What events do not say."""
+    """The names that events do not contain: of nodes, groups and modules."""
 
     nodes: Mapping[int, str]
-    """By number."""
+    """Each node's name, by its number."""
     groups: Mapping[str, str]
-    """By the name of each of their rules."""
+    """The name of each rule's group, by the rule's name."""
     modules: Collection[str]
-    """Each has a group of its own. Rules of farm.toml belong to none."""
+    """The modules' names. Each module has a group of its own name. Rules of farm.toml belong to no module."""
 
 
 def moments_of(node: str, events: Iterable[EventData], names: FarmNames, ahead_ms: int = 0) -> list[Moment]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends a story's text to people: by mail, and to webhooks. Blocking; the standard library speaks both."""
+"""Sends a story's text to people: by mail, and to webhooks. The calls block: they use the standard library."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ def news(draft: Draft, text: str) -> str:
 
 
 def after_start(text: str, teller: str) -> str:
-    """`text` for a story that is older than the start of the server that tells it. How things stood then is past."""
+    """`text` for a story that is older than the last start of the server `teller`: without what it says of "now"."""
     for present in (" It is not well yet", f" {_NOT_YET.partition(':')[0]}"):
         text = text.partition(present)[0]
     return text if f"{teller} was rebooted" in text else f"{text} That was before {teller} last started."
@@ -86,13 +86,13 @@ _GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
 _TAKEN_MS = 5_000
-"""Other nodes take clients much sooner than that."""
+"""Other nodes take a node's clients much sooner than this. A later move belongs to another story."""
 _NOT_YET = "It does not serve there yet: see `farmctl module show {}`."
 _LEAVING = ("module.share", "service.lost")
 """After these events nobody answers a module's clients on its node."""
 _MISSED, _FOUND = ("service.lost", "service.silent"), ("service.back", "service.heard")
 _BACK = (*_FOUND, "module.share", "share.taken")
-"""After these events its node answers them again, or gets them whether it can or not."""
+"""After these events the node answers the module's clients again, or gets them whether it can serve them or not."""
 _FOR_GOOD = ("module.gave_up", "module.stopped", "module.failed")
 
 
@@ -233,7 +233,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
-    """When servers were switched on, for those that were after the module was last known to be served."""
+    """When each server was switched on; only servers switched on after the module was last known to be served."""
     shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
     left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
     return {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
@@ -267,7 +267,7 @@ def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) 
 
 
 def _why_left(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> str:
-    """Why one of `owners` gave its clients away in order, as it does before it is shut down; "" if none did."""
+    """Why one of `owners` gave its clients away as planned, as a node does before a shutdown; "" if none did."""
     left = next((one.member for one in moments if one.kind in LEAVES and one.member in owners), "")
     starts = (one.at_ms for one in moments if (one.node, one.kind) == (left, "server.started"))
     if any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts):
@@ -315,7 +315,7 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
     text = f"{cause}, so {takers} took {clients} over after {span(waited_ms)}."
     if cut:
-        # The lost nodes counted up to 5 s before their end.
+        # The lost nodes counted their connections up to 5 s before their end, so the number is not exact.
         text += f" About {cut} connections had to be made anew." if cut > 1 else " 1 connection had to be made anew."
     if _were_unfit(draft, moments):  # The time counts from the node's report, not from the fault.
         text += " Clients may have waited for some seconds before, until the fault was noticed."

@@ -61,7 +61,7 @@ def timeline(
 
 
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
-    """The moment when the lost nodes were last heard, which the takeover measured. The story begins there."""
+    """The moment when the lost nodes were last heard, which the takeover measured. Moves `draft.began_ms` there."""
     since_ms = draft.began_ms - 1000
     if draft.kind == TAKEOVER:  # The takeover may have come late: its cause names the node that was lost.
         taken = (one for one in moments if (one.kind, one.module) == (TAKEOVER, draft.module))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The other node of a mirror, as this one sees it: one TCP port, and a greeting that says what each connection is for.
+"""The connections to a mirror's other node. All use one TCP port, and a greeting says what each connection is for.
 
 The caller sends the greeting first, 40 bytes in clear: magic, kind, node, mirror, token. If the nodes have keys, mutual
 TLS 1.3 follows. All kinds but CONTROL need a token that the caller has sent over the control connection.
@@ -63,7 +63,7 @@ class ConnectionKind(IntEnum):
 class MirrorPeer:
     """Connects to the other node, accepts its connections, and exchanges messages with it.
 
-    There is one control connection at a time. This node counts them, and calls the number of each its *session*.
+    There is one control connection at a time. This node numbers these connections; a number is a *session*.
     Messages of an earlier session are ignored.
     """
 
@@ -110,7 +110,7 @@ class MirrorPeer:
 
     async def _follow(self, control: Control) -> None:
         """Take messages from a new control connection until it ends."""
-        if self.barred:  # it may have been set since the greeting
+        if self.barred:  # `barred` may have been set since the greeting
             control.close(self.barred)
             return
         self.drop("the peer connected anew")
@@ -136,7 +136,7 @@ class MirrorPeer:
     # ---- connections to the peer ----
 
     def connect(self) -> None:
-        """Begin to keep up the control connection. Only node 2 calls; node 1 waits for it."""
+        """Node 2 calls the peer from now on, and again whenever the control connection ends. Node 1 only waits."""
         if self.config.node == 2:
             self._tasks.start(self._keep_calling())
 

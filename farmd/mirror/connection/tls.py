@@ -29,7 +29,7 @@ def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) 
 
 @contextlib.contextmanager
 def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Iterator[socket.socket]:
-    """A plain socket for the checksum engine. A thread sends its bytes over `sock` with TLS."""
+    """A plain socket for the checksum engine. A thread copies bytes both ways between it and TLS on `sock`."""
     with _shake_hands(sock, keys, peer, server=server) as tls:
         ours, theirs = socket.socketpair()
         pump = threading.Thread(target=_pump, args=(theirs, tls), name="mirror-tls")

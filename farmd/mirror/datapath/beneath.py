@@ -88,8 +88,8 @@ def open_part(root: int, name: bytes) -> int:
 def file_systems(root: int) -> Iterator[list[int]]:
     """A descriptor on the file system of `root`, or on that of each part. Raises OSError.
 
-    syncfs(2) on such a descriptor reports each write that fails from now on. On a descriptor that is opened later, it
-    is silent about a failure that any program's syncfs has reported already.
+    syncfs(2) on such a descriptor reports each write that fails from now on. On a descriptor that is opened later,
+    syncfs does not report a failure that any program's syncfs has reported already.
     """
     with ExitStack() as stack:
         yield [stack.enter_context(scoped(open_part(root, name))) for name in parts(root) or [b"."]]
@@ -161,7 +161,7 @@ def remove_tree(path: Path) -> None:
 def remove_private(path: Path, inside: str) -> None:
     """Remove a `private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
 
-    Any other folder stays: the owner of the folder above may have given this name to one of root's.
+    Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
     """
     with UnlessGone(), scoped(open_folder(path.parent)) as above:
         if _unlinked(above, name := os.fsencode(path.name)):

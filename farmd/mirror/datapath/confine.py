@@ -49,12 +49,12 @@ def start_in_pid_namespace(
             ) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
-    with ThreadPoolExecutor(1) as own:  # A new thread, since all its later children would be in the namespace, too.
+    with ThreadPoolExecutor(1) as own:  # Use a new thread: all later children of that thread join the namespace.
         return own.submit(start).result()
 
 
 def pipe_to_log() -> int:
-    """A descriptor for `confine`'s `log`. This process logs each line that is written to it. The caller closes it."""
+    """Return a pipe for `confine`'s `log`. This process logs each line from the pipe. The caller closes the result."""
     reading, writing = os.pipe()
 
     def pass_on() -> None:
@@ -70,12 +70,12 @@ def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (
     """From now on paths let this process write only below `root` and `receiver_folder`, and in its own tmpfs.
 
     By file handle it still reaches every file on the file system of `root`: see the risks in mirror-node.md.
-    It can still read Python, the system's libraries and `readable`, and sees little else. Both descriptors keep their
-    numbers. Call this in a process from `start_in_pid_namespace`, while it has one thread. After a KernelError
-    the process must end.
+    The process can still read Python, the system's libraries and `readable`, and sees little else. `root` and
+    `receiver_folder` keep their numbers. Call this in a process from `start_in_pid_namespace`, while that process has
+    one thread. After a KernelError the process must end.
 
-    Of its other descriptors only pipes and sockets stay usable, so it loses a log that is a file. `log` becomes its
-    standard output and error. It keeps the locks (flock) of files that it had opened for reading and writing.
+    Of the other descriptors only pipes and sockets stay usable, so a log file is lost. `log` becomes standard output
+    and error. The process keeps the locks (flock) of files that it had opened for reading and writing.
     """
     if log is not None:
         os.dup2(log, 1)

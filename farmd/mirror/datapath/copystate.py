@@ -41,7 +41,7 @@ _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old a
 
 
 def read_record(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if there is none. The receiver can put anything in the place of BEFORE."""
+    """The record in this file; None if it is missing or damaged. The receiver can put anything in place of BEFORE."""
     found = None
     with (
         UnlessGone(errno.EINVAL),
@@ -62,7 +62,7 @@ def beside(directory: Directory, what: str) -> Path:
 def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     """What people must know about the copy that a removal leaves, as sentences that each begin with ". ".
 
-    Raises Refused for a half-synced copy, unless `force`: afterwards nothing would tell it from a whole one.
+    Raises Refused for a half-synced copy, unless `force`: after the removal it would look like a consistent copy.
     """
     record = _if_readable(folder / "record")
     if record is None or record.is_blank:

@@ -10,7 +10,7 @@
 chown`. They would otherwise reach the backing directory, and change the copy without the mirror.
 
 Without a cover: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never gets
-these writes, and the next failover loses them. With it, the database finds no data and fails at once.
+these writes, and the next failover loses them. With a cover, the database finds no data and fails at once.
 
 With several directories, each has a folder with its name below `backing` and `copy`. The agent mounts `backing` and
 `copy` when it starts, and unmounts them when it stops. The cover stays.
@@ -129,7 +129,10 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 
 
 def note_bypass(folder: Path, path: Path | str = "") -> None:
-    """Set the flag BYPASSED: the programs may have ended when the agent starts next. `path` is "" if it is unknown."""
+    """Set the flag BYPASSED for the directory `path` ("" if it is unknown).
+
+    The flag tells the next agent of the bypass, even if the programs that used the directory have ended by then.
+    """
     with suppress(OSError):  # The disk of `folder` has failed. The caller's own error matters more.
         if not (flag := FlagFile(folder / BYPASSED)).is_set:
             flag.set(os.fsencode(path))
@@ -259,10 +262,10 @@ def uncovered(config: MirrorConfig) -> list[Path]:
 
 
 def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
-    """Put a new cover over each one that somebody has remounted writable. Returns those paths. Raises FarmError.
+    """Put a new cover over each cover that somebody has remounted writable. Returns those paths. Raises FarmError.
 
-    Programs would take such a cover for the directory, and write into memory. It cannot simply be made read-only again:
-    the kernel refuses that while a file is open for writing.
+    Programs would take such a cover for the directory, and write into memory. The cover cannot simply be made read-only
+    again: the kernel refuses that while a file is open for writing.
     """
     table = MountTable()
     uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]

@@ -30,8 +30,8 @@ POINT = "mount"
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
-`farm-cover.service` makes it at boot, and so does an agent that ends outside a shutdown while its mirror is
-still wanted; a killed agent cannot. The next agent checks the covers, and removes it.
+`farm-cover.service` makes the file at boot. So does an agent that ends outside a shutdown while its mirror is still
+wanted; a killed agent cannot. The next agent checks the covers, and removes the file.
 """
 
 
@@ -84,7 +84,7 @@ def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
 
 
 def set_watched(folder: Path, *, is_so: bool) -> None:
-    """Remove or make the file UNWATCHED. A full or failed disk must not keep the caller from its work."""
+    """Remove the file UNWATCHED if `is_so`, else make it. Errors are ignored: a bad disk must not stop the caller."""
     with contextlib.suppress(OSError):
         if is_so:
             (folder / UNWATCHED).unlink()

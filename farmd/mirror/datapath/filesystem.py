@@ -166,7 +166,7 @@ class MirrorFileSystem:
                 "Mirrors need root, /dev/fuse, and a file system with handles: ext4, XFS, Btrfs or tmpfs.",
             )
         self._events = ffi.new("struct mirror_event[256]")
-        self._tls: Tls | None = None  # of the last stream
+        self._tls: Tls | None = None  # The TLS connection of the last stream.
         self._binds = BindMounts(settings.mount_point, settings.binds)
         self._mount_binds()
 
@@ -283,7 +283,7 @@ class MirrorFileSystem:
         )
 
     def _handle(self, raw: Any) -> bytes:
-        """As `beneath.pack` makes it; empty if there is none."""
+        """The C handle `raw` as bytes (`beneath.pack`); empty if `raw` holds no handle."""
         return pack(raw.type, bytes(self._ffi.buffer(raw.bytes, raw.size))) if raw.size else b""
 
     def stats(self) -> Stats:
@@ -294,7 +294,7 @@ class MirrorFileSystem:
         return Stats(state=_STATES[raw.state], **numbers)
 
     def unmount(self, force: bool = False) -> None:
-        """Unmount. Raises KernelError if programs have files open there; with `force` these answer errors instead."""
+        """Unmount. Raises KernelError if programs have files open there; with `force` they get errors instead."""
         busy = self._binds.unmount_unused()
         code = -errno.EBUSY if busy else self._lib.mirror_stop(self._fs, False)
         if code < 0 and force:
@@ -311,7 +311,7 @@ class MirrorFileSystem:
 
 
 def compose(names: list[str], directories: list[int]) -> int:
-    """Join several open directories under one root, and open it. It lasts as long as this process.
+    """Join several open directories under one root, and open that root. The root lasts as long as this process.
 
     The root is mounted nowhere: only descriptors lead to it. Raises KernelError.
     """
@@ -371,8 +371,8 @@ def receive(
 
     Returns an errno and a reason, or 0 and "" if nothing failed.
 
-    The stream ends if it touches what `excluded` names. If this node's disk fails a write, the flag `untrusted` is set
-    in `receiver_folder` before the primary is told. The file `before` there is emptied before the first change.
+    A change to a file that `excluded` names ends the stream. If this node's disk fails a write, the flag `untrusted` is
+    set in `receiver_folder` before the primary is told. The file `before` there is emptied before the first change.
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """
     ffi, lib = library()

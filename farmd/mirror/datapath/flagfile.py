@@ -32,7 +32,7 @@ _HEAD_BYTES = len(_HEAD % 0)
 
 @dataclass(frozen=True, slots=True)
 class FlagFile:
-    """One flag. It follows no link at `path`, because a hostile receiver may have put one there."""
+    """One flag. A symbolic link at `path` is never followed: a hostile receiver may have put the link there."""
 
     path: Path
 
@@ -43,7 +43,7 @@ class FlagFile:
 
     @property
     def is_set(self) -> bool:
-        """False only if the file says so, or was never made."""
+        """Whether the flag is set. False only if the file says that the flag is clear, or the file does not exist."""
         return self._read() != _CLEAR
 
     @property

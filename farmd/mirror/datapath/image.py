@@ -115,7 +115,7 @@ class Image:
     def _root(self) -> Iterator[int]:
         """Open the root of the mounted ext4. Raises OSError.
 
-        A user may replace a folder above the directory at any moment. No other file system must be shut down then.
+        A user may replace a folder above the directory at any moment. This must not shut down another file system.
         """
         with scoped(os.open(self._directory, _FOLDER)) as fd:
             number = os.fstat(fd).st_dev
@@ -148,7 +148,7 @@ class Image:
         return f"{os.major(number)}:{os.minor(number)}"
 
     def _open_loop(self) -> int | None:
-        """Open the loop device of the last `mount`. None if its file is not on the FUSE mount that runs now."""
+        """Open the loop device of the last `mount`. None if the device is gone, or is not on the present FUSE mount."""
         with contextlib.suppress(OSError), scoped(os.open(self._loop, os.O_RDONLY | os.O_CLOEXEC)) as loop:
             (behind,) = struct.unpack_from("=Q", fcntl.ioctl(loop, _LOOP_GET_STATUS64, bytes(_STATUS_BYTES)))
             if f"{os.major(behind)}:{os.minor(behind)}" == top(self.point).device:
@@ -182,7 +182,7 @@ class Image:
 def open_image(folder: Path, flags: int) -> int:
     """Open the image in `folder`. Raises OSError, and KernelError unless it is a regular file that only root can write.
 
-    The directory's owner can put anything there before the first promotion: an ext4 with a set-user-ID shell, too.
+    Before the first promotion the directory's owner can put anything there, even an ext4 with a set-user-ID shell.
     """
     try:
         with scoped(os.open(folder, os.O_PATH | os.O_DIRECTORY)) as place:

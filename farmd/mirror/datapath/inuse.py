@@ -61,7 +61,7 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
 
 
 def users_of_device(device: str, own: Path, below: Path = Path("/")) -> list[str]:
-    """As `users`, for a mounted file system (`Mount.device`). Asks that file system nothing: its disk may hang.
+    """As `users`, for a mounted file system (`Mount.device`). Never waits for its disk, which may hang.
 
     `own`: the mirror's folder; the loop device of its image does not count. `below`: only paths below it count.
     With the default `below` it also finds programs that stayed after `umount -l`.
@@ -117,7 +117,7 @@ def _links(process: Path) -> Iterator[Path]:
     """
     last, maps = 0, b""
     for number in [int(each.name) for each in (process / "task").iterdir()]:
-        thread = Path(f"/proc/{number}")  # Unlike the folder below `task`, this one has `map_files`.
+        thread = Path(f"/proc/{number}")  # This folder has `map_files`; the thread's folder below `task` has none.
         yield from (thread / "cwd", thread / "root")
         if not _share_descriptors(last, number):
             with suppress(OSError):  # it has ended meanwhile
@@ -131,7 +131,10 @@ def _links(process: Path) -> Iterator[Path]:
 
 
 def _share_descriptors(thread: int, other: int) -> bool:
-    """False if the kernel does not tell. Asking saves time: a database may have hundreds of threads and files."""
+    """Whether two threads share their descriptors; False if the kernel does not tell.
+
+    Shared descriptors are listed only once. That saves time: a database may have hundreds of threads and files.
+    """
     with suppress(OSError):
         return libc.call("syscall", _KCMP, thread, other, _KCMP_FILES, 0, 0) == 0
     return False
@@ -203,7 +206,7 @@ def _second_ways(
 ) -> Iterator[str]:
     """Names of the writable mounts that show the directory, or something in it, at another place.
 
-    `tables`: this process's first. `home`: where the backing directory is.
+    `tables`: the mount tables, beginning with that of this process. `home`: where the backing directory is.
 
     Mounts on the directory itself, or on a folder in it, are left out. This function recognises them by the directory
     that they are mounted on, because paths mislead: a container may see the directory below /host, and may have an

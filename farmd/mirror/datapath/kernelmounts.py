@@ -135,7 +135,7 @@ def bind_read_only(source: Path, directory: Path) -> None:
 
 
 def _bind(source: Path, directory: Path, flags: int) -> None:
-    """The mount gets `flags` before it is attached.
+    """Bind `source` to `directory`. The new mount gets `flags` before it is attached.
 
     Other mount namespaces copy it when it is attached, and a later remount would not reach their copies.
     """
@@ -149,8 +149,8 @@ def _bind(source: Path, directory: Path, flags: int) -> None:
 def without_links(directory: Path) -> Iterator[Path]:
     """A path to `directory` below which the kernel follows no symbolic link, also for child processes. Raises OSError.
 
-    A user's process may have kept its way to a covered copy. It could then put a link in the place of a folder while
-    root copies files into that folder.
+    A user's process may still have a folder of a covered copy open. That process could put a link in the place of a
+    folder while root copies files into that folder.
     """
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(directory), _CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", _NO_LINKS, 0, 0, 0)
@@ -167,7 +167,7 @@ def remount(directory: Path, *, read_only: bool) -> None:
 def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
     """Show at `directory` what lies hidden below the mounts at `source`. Raises OSError.
 
-    It looks through the mounts from the top, as long as `above` is true for them. Those mounts stay where they are.
+    Mounts are skipped from the top down, as long as `above` is true for them. The skipped mounts stay where they are.
     """
     count = len(list(takewhile(above, reversed(layers(source)))))
     with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
@@ -223,7 +223,7 @@ def unmount(directory: Path, flags: int) -> None:
 
 
 def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True) -> None:
-    """Unmount at `directory` from the top on, as long as `which` is true. Files that are open there stay usable."""
+    """Unmount the uppermost mount at `directory`, as long as `which` is true for it. Open files there stay usable."""
     while (found := layers(directory)) and which(found[-1]) and _unmount(directory, _DETACH) == 0:
         pass
 
@@ -239,7 +239,7 @@ def _unmark(directory: Path) -> None:
 
 
 def _unmount(directory: Path, flags: int) -> int:
-    """0 or the errno."""
+    """As `unmount`, but return the errno instead of raising; 0 on success."""
     try:
         unmount(directory, flags)
     except OSError as error:

@@ -54,7 +54,7 @@ def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
 
 
 def lost_a_write(fd: int) -> bool:
-    """Whether the disk has failed a write to this file that no fsync of it has reported. Linux says so once."""
+    """Whether the disk has failed a write to this file that no fsync has reported yet. Linux reports that only once."""
     return bool(library()[1].mirror_lost_a_write(fd))
 
 

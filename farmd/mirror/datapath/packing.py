@@ -67,7 +67,7 @@ def unpack(backing: Path, folder: Path) -> None:
     """If `backing` has an image, replace it by its files. Raises FarmError or OSError; then the image stays."""
     if not os.path.lexists(backing / IMAGE_FILE):
         return
-    os.close(open_image(backing, os.O_RDONLY))  # The files beside it may go only if it is root's.
+    os.close(open_image(backing, os.O_RDONLY))  # Files beside the image are deleted only if root owns the image.
     _remove_copies(backing, folder)
     with scoped(open_image(backing, os.O_RDWR)) as file, _opened(file) as inside:
         if os.path.lexists(inside / IMAGE_FILE):
@@ -108,7 +108,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete all beside the image, except lost+found. Raises Refused if there is such a file, but no marker file."""
+    """Delete the files beside the image, except lost+found. Without a marker file, raise Refused if there are any."""
     others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
     if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"

@@ -34,7 +34,8 @@ async def _run(folder: Path) -> None:
     config = load(folder)
     agent = Agent(config, folder, AgentFiles(config, folder))
     with closed_after_failure(folder):
-        agent.prepare()  # Before the socket opens: farmd shows the last words only of an agent that never answered.
+        # Prepare before the socket opens: farmd shows an agent's last error only if that agent has never answered.
+        agent.prepare()
     running = asyncio.create_task(agent.run())
     ended = asyncio.Event()
     running.add_done_callback(lambda _: ended.set())
@@ -69,7 +70,7 @@ async def _stop_by_signal(agent: Agent) -> None:
             f"again. To stop {what} here, run `farmctl {noun} stop {agent.config.name}`"
         )
         agent.publish_event(PublishEvent(MirrorEventType.SIGNALLED, text, {}))
-    # systemd stops a module's services before its mirror (`After=`). Waiting for others would delay the failover.
+    # systemd stops a module's services before its mirror (`After=`). Waiting for other services delays the failover.
     if not has_module:
         await shutdown.wait_for_other_services(lambda: agent.primary.is_mounted)
     await agent.order(Stop(), ORDER_S)

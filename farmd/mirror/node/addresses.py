@@ -65,7 +65,7 @@ class AddressWatch:
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
                 raise
-            # Not before the arbiter is made: the peer is told this setting, and then changes its arbiter, too.
+            # Set this only once the arbiter is made: the peer is told this setting, and then changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
             if agent.questions.error_while_claiming() is not None or agent.trouble.startswith(_STILL_OLD):

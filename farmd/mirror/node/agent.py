@@ -64,7 +64,7 @@ class Agent:
     """The core, the parts that do its work, and the loop between them."""
 
     stepped_down = ""
-    """Why this node serves no more, until it has a role again."""
+    """Why this node has stepped down. The agent clears this text when the node has a role again."""
     hanging_disk = ""  # Which disk hangs now, in words for the status.
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
@@ -117,7 +117,7 @@ class Agent:
         )
 
     def prepare(self) -> None:
-        """Take the port, and open the activity log. Raises FarmError, OSError."""
+        """Listen on the mirror's port, and see whether the activity log is usable. Raises FarmError, OSError."""
         self.peer.listen()
         self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
 
@@ -157,7 +157,7 @@ class Agent:
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.tell()
-            # A resync tells the peer what the last verify found. But that finding may prevent the resync.
+            # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
         if isinstance(event, on.PeerLost):
@@ -293,7 +293,7 @@ class Agent:
             elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.
                 self.post(on.DiskFailed(cause))
             else:
-                with contextlib.suppress(OSError):  # as for a lack of descriptors: the next look tells
+                with contextlib.suppress(OSError):  # For example, descriptors ran out. The next round checks again.
                     for path in covers.remounted_read_only(self.config)[:1]:
                         self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
@@ -319,7 +319,7 @@ class Agent:
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""
-        await self._mark_everything()  # First, because no log names what an interrupted restore has changed.
+        await self._mark_everything()  # Do this first: no log names what an interrupted restore has changed.
         if (record := await self.snapshot.restore()) is not None:
             self.post(on.CopyIsIntact(record, from_snapshot=True))
 

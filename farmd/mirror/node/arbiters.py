@@ -52,7 +52,7 @@ class OperatorArbiter:
     """A register in a file of this node, which only this node changes: the administrator chooses the primary."""
 
     def __init__(self, path: Path, mirror: bytes, me: NodeId) -> None:
-        """Writes the file at once, so that it has its room before the disk is full."""
+        """Write the file at once, so that the file has its blocks before the disk can become full."""
         self._path, self._mirror, self._me = path, mirror, me
         self._unwritten: Register | None = None
         """What the register holds while its file cannot be written. After a restart, `follow` rebuilds it."""
@@ -73,7 +73,7 @@ class OperatorArbiter:
         return self._read()
 
     def follow(self, generation: Generation) -> None:
-        """Write the copy's generation into the register. If that fails, the mirror goes on: the record has it, too."""
+        """Write the copy's generation into the register. A failed write is ignored: the record has the generation."""
         before = self._read()
         after = own_register_after(before, generation, self._me)
         if after != before or self._unwritten is not None:

@@ -38,5 +38,5 @@ class Background:
 
     def _run(self, work: Callable[..., Message], *fds: int) -> None:
         ended = work(*fds)
-        self.is_over = True  # set first: after the event the agent may order the next one at once
+        self.is_over = True  # Set this before sending the event: the agent may then order the next job at once.
         self._send(ended)

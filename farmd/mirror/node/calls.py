@@ -134,7 +134,7 @@ class AgentCalls:
         try:
             await agent.order(order, ORDER_S)
         except Refused:
-            if verb == "demote" and was_primary and agent.stepped_down:  # as when its disk fails the last sync
+            if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
             raise
         if isinstance(order, ResyncOrder):  # Else the failures of earlier resyncs would pass for those of this one.
@@ -149,7 +149,7 @@ class AgentCalls:
         farmd sends `stop` with `for_removal` when it removes a module. This check lets that order pass.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
-        # Also during a resync: it may end before the core gets the order.
+        # Check during a resync, too: the resync may end before the core gets the order.
         if verb == "swap" and agent.core.phase is MirrorPhase.PRIMARY and not agent.hanging_disk:
             await agent.failover.refuse_swap()
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
@@ -253,4 +253,4 @@ _DONE = {
     "verify": "",
     "diff": "",
 }
-"""All orders, each with the text that says it is done. `verify` and `diff` have none: they answer at their start."""
+"""Each order, and the text that says it is done. `verify` and `diff` have no text: they are answered as they begin."""

@@ -72,12 +72,12 @@ class ChildProcess:
 
     @property
     def is_gone(self) -> bool:
-        """Whether the child has ended."""
+        """Whether the child has ended, or the agent no longer reads its messages. See also `is_reaped`."""
         return self._reader.done() or self._reaped.is_set()
 
     @property
     def is_reaped(self) -> bool:
-        """Whether the last of its threads has ended, so that it cannot write to the disk any more."""
+        """Whether the child's last thread has ended, so that the child cannot write to the disk any more."""
         return self._reaped.is_set()
 
     async def do(self, verb: str, *fds: int, **order: Any) -> Message:
@@ -189,7 +189,7 @@ class SpareChild:
     async def take(self) -> ChildProcess:
         """Return the spare child, or a new one if there is none. Start the next spare child. Raises KernelError."""
         try:
-            with contextlib.suppress(*_START_ERRORS):  # The cause may have passed long ago.
+            with contextlib.suppress(*_START_ERRORS):  # The spare may have failed to start long ago: try a new one.
                 child = await self._next
                 if not child.is_gone:
                     return child

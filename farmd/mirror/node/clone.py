@@ -55,7 +55,7 @@ class DirectoryClone:
         made: set[str] = set()  # Folders that this round has made. They lack even files that have not changed.
         for path, about in self._walk():
             now = about.st_ino, stat.S_IFMT(about.st_mode), about.st_ctime_ns
-            is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS  # Before the copying, which may take long.
+            is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS  # Decide now: the copying may take long.
             before = self._known.pop(path, None)
             is_new = before is None or before[:2] != now[:2] or os.path.dirname(path) in made
             if is_new or before != now:
@@ -90,7 +90,7 @@ class DirectoryClone:
             return scoped(open_below(root, os.fsencode(path or "."), os.O_RDONLY | os.O_DIRECTORY))
 
     def _read(self, path: str, about: os.stat_result) -> bytes | OpenFd[int] | None:
-        """Where a symlink leads, or a regular file opened.
+        """Return the target of a symlink, or open a regular file and return its descriptor.
 
         None: the name is gone, has changed its type, or is neither of these, such as a pipe.
         """
@@ -183,7 +183,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:
-    """Device numbers cannot tell this on Btrfs, where each subvolume has a number of its own."""
+    """Whether both paths are on one file system. On Btrfs device numbers cannot tell: each subvolume has its own."""
     if not (btrfs.has(source) and btrfs.has(place)):
         return source.stat().st_dev == place.stat().st_dev
     return btrfs.file_system(source) == btrfs.file_system(place)

@@ -31,7 +31,7 @@ from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
 
 _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3
-"""How often a verify tries to compare differing names again: under load the first try may take too long."""
+"""How many tries a verify has to compare the differing names again. Under load the first try may take too long."""
 _ARRIVED_NS = 60 * 1_000_000_000
 """A change that is this old counts as applied by the peer, in every `ack` mode."""
 
@@ -168,7 +168,7 @@ class Comparisons:
         differences = await asyncio.to_thread(
             sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
         )
-        # An unfinished verify must not overwrite the differences that an earlier one found.
+        # An unfinished verify must not overwrite the differences that an earlier verify found.
         if found and not self._resync.last_verify.differences:
             self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of a node's record, which it needs after a crash. Also notices a full or read-only disk."""
+"""Keeps the record, which a node needs after a crash, in a file. Also notices a full or read-only disk."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def open_receiver_folder(folder: Path) -> int:
 
 
 class RecordFile:
-    """The file of the node's record. Each record is written into both slots, one after the other: see `record`."""
+    """The file of the node's record. Each record is written into both slots in turn: see `protocol.record`."""
 
     def __init__(self, path: Path) -> None:
         """Open the file, or make it. Raises FarmError if the record is damaged."""
@@ -110,7 +110,7 @@ def _how_to_remount(place: Path, first: str = "") -> str:
 
 
 def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
-    """Advice that outlasts a restart of the agent. `own` is the agent's mount of the directory `path`.
+    """Say how to make the directory `path` writable, also after a restart of the agent. `own` is the agent's mount.
 
     A remount makes the file system writable, and the one mount that it names; other mounts stay read-only.
     At each start the agent clones the administrator's mount, with its flag "read-only". Some of these clones
@@ -128,7 +128,7 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
 
 
 def why_shut_down(config: MirrorConfig, folder: Path) -> str:
-    """Which directory's file system has shut itself down, as XFS does after an error; "" if none has."""
+    """Say which directory's file system has shut itself down, as XFS does after an error; "" if none has."""
     for each in config.directories:
         try:
             backing(folder, each).stat()

@@ -63,13 +63,13 @@ class FailoverCheck:
     # ---- reading and telling ----
 
     async def read(self) -> Register | None:
-        """Read the register, and tell the peer how that went.
+        """Read the register. If a fault appears, changes or ends, tell the peer.
 
         None: the reading failed or took too long, or the arbiter is `operator`.
         """
         arbiter = self._agent.arbiter
         self._readings = {each: task for each, task in self._readings.items() if not task.done()}
-        if arbiter not in self._readings:  # One at a time: each reading that hangs holds a thread.
+        if arbiter not in self._readings:  # Start no second reading: each reading that hangs holds a thread.
             self._readings[arbiter] = asyncio.create_task(self._read(arbiter))
         reading = self._readings[arbiter]
         await asyncio.wait({reading}, timeout=_READ_S)
@@ -80,7 +80,7 @@ class FailoverCheck:
         return reading.result() if reading.done() else None
 
     async def _read(self, arbiter: Arbiter) -> Register | None:
-        if isinstance(arbiter, OperatorArbiter):  # Its register is this node's own, and shows nothing.
+        if isinstance(arbiter, OperatorArbiter):  # This node's own register says nothing about a failover.
             self._note(arbiter, "")
             return None
         # Take the record before reading the register. A new generation reaches the register before it reaches a record.
@@ -129,7 +129,7 @@ class FailoverCheck:
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
 
-        A peer of an earlier release is not asked: then the result is True.
+        Returns True without asking if the peer is lost, has sent no `register` yet, or is of an earlier release.
         """
         if not self._said("ack"):  # Earlier releases send no "ack".
             return True
@@ -155,7 +155,7 @@ class FailoverCheck:
 
     @property
     def peer_arbiter(self) -> str:
-        """The arbiter that the peer asks; "" while the peer is lost."""
+        """The arbiter that the peer asks; "" while the peer is lost, or has not named its arbiter yet."""
         return self._said("place")
 
     @property
@@ -211,7 +211,7 @@ class FailoverCheck:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.
 
         That is so if the peer had a weaker `ack`, or if it asked a real arbiter while this node's is `operator`.
-        Only this agent remembers what the peer has said: after its restart it refuses nothing.
+        The agent keeps what the peer has said only in memory. After a restart it knows nothing until the peer speaks.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:

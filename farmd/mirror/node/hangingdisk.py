@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
-The agent only looks at the data path's threads in /proc, so no write becomes slower. It tells people soon. The core
-hands over much later, because a disk that is frozen for a snapshot, or whose path fails over, answers again.
+The agent only looks at the data path's threads in /proc, so no write becomes slower. The status shows a hanging disk
+soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or its
+path may be failing over.
 
-A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills it, and
-does not wait. The disk counts as hanging until that process is gone: its last system calls may still change the copy.
+A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills the
+data path, and does not wait. The disk counts as hanging until that process is gone: its last system calls may still
+change the copy.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from farmd.mirror.protocol.events import DiskHangs
 HANG_PEER_TIMEOUTS = 3
 """A disk counts as hanging after this many `peer_timeout_s`. A primary waits equally long for its peer's disk."""
 HANDOVER_PEER_TIMEOUTS = 36
-"""The primary hands over after this many: 180 s. Linux gives a lost iSCSI path 120 s to come back."""
+"""The primary hands over after this many `peer_timeout_s`: by default 180 s. Linux gives a lost iSCSI path 120 s."""
 
 
 class DiskWaits:

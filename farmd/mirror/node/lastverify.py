@@ -59,7 +59,7 @@ class LastVerify:
             self._peer.say(self._message())
 
     def _take(self, message: Message) -> None:
-        """Keep the primary's finding. Disconnect if it cannot be written: after a restart this node would not know it.
+        """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
 
         The primary then goes on alone, so this copy does not count as in sync.
         """
@@ -99,7 +99,7 @@ class LastVerify:
     def trouble(self, *, in_sync: bool) -> str:
         """The finding in words; "" if there is none.
 
-        Advice is added only if `in_sync`, because it names verify and swap, which are refused otherwise.
+        Advice is added only if `in_sync`. The advice names verify and swap, which are refused otherwise.
         """
         if not (self.differences or self._not_compared):
             return ""

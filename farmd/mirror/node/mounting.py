@@ -53,7 +53,7 @@ class Mounting:
         """A stream was attached after the last order `detach`. It may have been lost since."""
         self._link: FrameSocket | None = None
         self._rate_bytes_s = 0
-        """Limit of a resync while applications write; 0: none."""
+        """How many bytes a second a resync may send while applications write; 0: no limit."""
         self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
             "mount": self._mount,
             "attach": self._attach,
@@ -172,7 +172,7 @@ class Mounting:
         self._sending.begin(lambda link, stream: self._run_resync(order, socket.socket(fileno=link), stream), *fds)
 
     def _end_resync(self, _: Message, __: list[int]) -> None:
-        """Abort the resync: the agent knows that the peer is gone. The connection may notice that much later."""
+        """Abort the resync: the agent knows that the peer is gone. The resync's socket may fail only much later."""
         with self._attaching:
             self._sending.is_over = True
         if (link := self._link) is not None:

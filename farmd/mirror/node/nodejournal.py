@@ -55,14 +55,14 @@ class NodeJournal:
         self._syncing = threading.Lock()
         """One thread syncs at a time. Linux reports a failure only once, so the next thread must find the flag set."""
         self._has_failed = False
-        """Says what the flag UNTRUSTED says, also if the disk has failed to write that flag."""
+        """`distrust` has been called. This keeps the copy untrusted even if the flag UNTRUSTED could not be written."""
         self._has_failed_anew = False
         """The disk has failed a write since `watch_disk`."""
         if root >= 0:
             self.watch_disk(root)
 
     def watch_disk(self, root: int) -> None:
-        """From now on `sync` notices each write that the copy's disk fails, also if another program hears of it first.
+        """From now on `sync` notices each failed write of the copy's disk, even if Linux told another program first.
 
         Call this again before a pass that reads the whole copy from the disk: that pass mends what failed before.
         """
@@ -73,7 +73,7 @@ class NodeJournal:
             self._opened = opened
 
     def recover(self, *, is_new: bool) -> bool:
-        """Return whether the journal names all differences. A new node (`is_new`) gets an empty one."""
+        """Return whether the journal names all differences. A new node (`is_new`) gets an empty journal."""
         if is_new:
             with writing(self.path, "Mend that: this file, the activity log, needs 32 MiB"):
                 self.clear()
@@ -90,7 +90,7 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Begin an empty journal and clear the flags: both copies are equal."""
+        """Both copies are equal: begin an empty journal, and clear the flags MUST_COMPARE_ALL, BYPASSED, UNTRUSTED."""
         clear(self.path, self.owner)
         self.has_unsynced_data = False
         self.clear_must_compare_all()
@@ -156,7 +156,7 @@ class NodeJournal:
         self._compare_all.set()
 
     def clear_must_compare_all(self) -> None:
-        """The repair is complete, or the journal now says "everything"."""
+        """Clear the flag MUST_COMPARE_ALL: the repair is complete, or the journal now says "everything"."""
         self._compare_all.clear()
 
     def mark_unsynced_data(self) -> None:
@@ -191,7 +191,7 @@ class NodeJournal:
 def as_memory_file(meta: Meta) -> int:
     """Return a file in memory that holds `meta` as JSON, to be read from its beginning.
 
-    If it is too long for a frame, it says "everything" instead.
+    If the JSON is too long for a frame, the file says "everything" instead.
     """
     text = json.dumps(meta)
     fd = os.memfd_create("farmd-bitmap")

@@ -24,7 +24,7 @@ class PrimaryWatch:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._had_primary = False
-        """The peer has said that it is primary. Since then this node has neither reported its end nor taken over."""
+        """The peer has said that it is primary. This node has not yet published `no-primary`, nor taken over."""
         self._news = ""
         """The event's text: what has become of that primary. It is held back while this node asks the arbiter."""
 

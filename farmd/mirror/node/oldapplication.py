@@ -31,7 +31,7 @@ class OldApplication:
 
     @property
     def might_run_there(self) -> bool:
-        """What the peer has said last over the present connection."""
+        """Whether the peer's last report over the present connection says that its old application may still run."""
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def note(self, event: MirrorEventType) -> None:

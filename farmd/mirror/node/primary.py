@@ -116,10 +116,10 @@ class PrimarySide:
             await child.do("mount", settings=settings, log=log)
         except FarmError:
             await child.end()
-            directories.clear(self._config, self._folder)  # it may have died with some directories mounted
+            directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
-        journal.has_unsynced_data = False  # From now on the data path may write a real "everything".
+        journal.has_unsynced_data = False  # From now on the journal may say "everything" for other reasons, too.
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
@@ -203,7 +203,7 @@ class PrimarySide:
                 self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused as `refuse_if_moved`, and in the following case.
+        """Cover again what somebody uncovered. Raises Refused if a directory has moved, or is used below its cover.
 
         After a cover was missing, this node accepts no connection until nothing uses the backing directory. Otherwise:
         1. a resync compares everything and ends; 2. a program goes on writing there, while both copies count as equal.
@@ -274,7 +274,7 @@ class PrimarySide:
 
     async def may_forget(self, number: int) -> None:
         """Let the activity log forget what the sync with this number has brought to both disks."""
-        if self._child is not None:  # Also when nothing is mounted: a resigning primary's checkpoint comes then.
+        if self._child is not None:  # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
             with contextlib.suppress(KernelError):
                 await self._child.do("may-forget", number=number)
 
@@ -393,7 +393,7 @@ class PrimarySide:
         elif child is not None:
             await child.end()
         directories.clear(self._config, self._folder)
-        if self._image is not None and self.is_stuck:  # Only now: its ext4 waited for the data path.
+        if self._image is not None and self.is_stuck:  # Not earlier: the image's ext4 waited for the data path.
             await asyncio.to_thread(self._image.drop)
 
     def _on_event(self, child: ChildProcess, event: Message) -> None:

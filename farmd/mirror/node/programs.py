@@ -13,7 +13,7 @@ from farmd.mirror.datapath.kernelmounts import top
 
 
 def who_uses(config: MirrorConfig, folder: Path, image: Image | None) -> str:
-    """Such as "/srv is in use by sh (pid 7)"; "" if no program or loop device uses a mounted directory."""
+    """Name what uses a mounted directory, as in "/srv is in use by sh (pid 7)"; "" if nothing does."""
     for path in config.paths:
         if found := users_of_device(top(path).device, folder, below=path):
             return f"{path} is in use by {', '.join(found)}"

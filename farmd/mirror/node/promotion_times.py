@@ -30,7 +30,7 @@ class PromotionTimes:
         self.last: dict[str, float] | None = None
 
     def begin(self, order: Order) -> None:
-        """An order has come. If it is one to promote, start the clock."""
+        """Start the clock if `order` is an order to promote."""
         if isinstance(order, Promote):
             self._began, self._parts = time.perf_counter(), {}
 

@@ -22,7 +22,7 @@ _CLAIM_DELAY_S = 2.0
 
 
 class ArbiterQuestions:
-    """The questions that are under way, and why the last one got no answer."""
+    """Keeps the questions that are under way. If the last question got no answer, also keeps the reason."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

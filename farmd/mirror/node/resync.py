@@ -111,7 +111,7 @@ class Resync:
         self.failures_for_room = 0
         """How many resyncs in a row have failed on a full disk, since the last order to resync."""
         self._last_pass_s = config.freeze_s
-        """The time limit of the last pass. It doubles whenever it was too short, until a resync has ended.
+        """The time limit of the last pass. Each timeout doubles it, up to a maximum. A successful resync resets it.
 
         That pass looks at every name, so no fixed limit is enough for every tree.
         """
@@ -154,7 +154,7 @@ class Resync:
             waiting.set_result(message)
 
     def progress(self) -> PassProgress | None:
-        """Counters of the running pass: the target's if known, because it knows best what is left."""
+        """Counters of the running pass. The target's counters are preferred: the target knows best what is left."""
         if self._checksum_pass is None:
             return None
         mine = self._checksum_pass.progress()
@@ -171,7 +171,7 @@ class Resync:
             path.unlink()
 
     async def run(self, primary: PrimarySide, epoch: int) -> None:
-        """Make the peer equal and attach it: from the activity log if possible, else by comparing everything."""
+        """Make the peer's copy equal, by the activity log or else by comparing everything. Then attach the stream."""
         try:
             await self._make_equal(primary, epoch)
         except FarmError as error:
@@ -216,7 +216,7 @@ class Resync:
             for _ in range(_MOST_PASSES):
                 settled_ns = time.time_ns()
                 async with changes_frozen(primary):
-                    pass  # The writes that were under way have ended: see `memo.h`.
+                    pass  # The freeze only waits for writes that began before `settled_ns`: see `memo.h`.
                 began = time.monotonic()
                 await self._copying_pass(work, self._rate, settled_ns)
                 if time.monotonic() - began < _QUICK_S:

@@ -81,7 +81,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
 
 
 def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
-    """Returns a path that leads to the first clone, whatever users rename."""
+    """Set up the sandbox. Returns a path that keeps leading to the first clone, even if users rename folders."""
     library()  # Load it now: it may lie in a folder that is about to be hidden.
     clones = {Path(path): _open(*place) for path, place in sandbox.clones.items()}
     libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
@@ -119,7 +119,7 @@ def _open(path: str, device: int, inode: int) -> int:
 
 
 def _empty(folder: Path) -> None:
-    """Hide what is in `folder`. Its folders stay, empty, because programs expect their own, such as /run/mysqld."""
+    """Hide what is in `folder`. Its subfolders are made again, empty: programs expect folders such as /run/mysqld."""
     inside = [(path.name, path.stat()) for path in folder.iterdir() if path.is_dir() and not path.is_symlink()]
     libc.call("mount", b"farmd-trial", os.fsencode(folder), b"tmpfs", 0, b"mode=1777")
     for name, about in inside:
@@ -129,7 +129,7 @@ def _empty(folder: Path) -> None:
 
 
 def _run(sandbox: Sandbox, script: Path, place: Path) -> tuple[int, float]:
-    """Run the script in `place`, as its owner. Returns its exit status, and how many seconds it took."""
+    """Run the script in `place`, as the owner of `place`. Returns the exit status, and how many seconds it ran."""
     owner = os.stat(place).st_uid
     try:
         account = pwd.getpwuid(owner)

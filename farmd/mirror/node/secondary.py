@@ -112,7 +112,7 @@ class SecondarySide:
         peer.on_socket = self._on_socket
 
     def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
-        """A connection has come. If too many wait for their token, close the oldest."""
+        """Keep a new connection until the primary announces its token. If too many wait, close the oldest."""
         self._unmatched[token] = (kind, sock)
         while len(self._unmatched) > _MOST_WAITING:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
@@ -226,9 +226,9 @@ class SecondarySide:
         return f"the two nodes were not created alike ({'; '.join(said)}): {step}"
 
     async def _receiver(self, *, changes: bool) -> ChildProcess:
-        """Return the confined child. It lives from a resync's first connection to the end of the stream.
+        """Return the confined child; start one if there is none. It lives until its stream is replaced or stopped.
 
-        `changes`: it will change the copy. Raises FarmError.
+        `changes`: the child will change the copy. Raises FarmError.
         """
         self._turn += changes
         async with self._child_lock:
@@ -294,7 +294,7 @@ class SecondarySide:
         self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
 
     async def _paths_that_differ(self) -> Message:
-        """Says "everything" if the search is too slow. Otherwise each new try would fail in the same way."""
+        """The paths that this node's log names, or "everything" if the search would outlast the TLS handshake."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_SEARCH_S if self._keys else None):
                 return await asyncio.to_thread(self._journal.paths_that_differ, self._root)
@@ -307,7 +307,7 @@ class SecondarySide:
                 self._journal.distrust()
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
-        """Have the child do what `begin` orders. When that has ended, tell the primary how, and why if it failed."""
+        """Have the child do what `begin` orders. When the work has ended, send the primary its result or its error."""
         answer: Message = {KIND: "answer", "token": token}
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:

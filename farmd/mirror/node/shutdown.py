@@ -25,14 +25,14 @@ _STOP_S = 60
 """Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it keeps renewing this time limit."""
 _LAST_EVENTS = "last-events"
 _KEPT = (MirrorEventType.CUT_OFF, MirrorEventType.RESIGNED)
-"""Other events would mislead after a boot: farmd takes them for news of the present agent."""
+"""The events that are saved. Others would mislead after a boot: farmd would take them for news of the new agent."""
 _log = logging.getLogger(__name__)
 
 
 async def wait_for_other_services(serves: Callable[[], bool]) -> None:
     """Return when systemd has stopped all that it can stop before the mirrors; at once if this is no shutdown.
 
-    Each service's own time limit bounds the wait. It also ends when this node no longer `serves`.
+    Each service's own time limit bounds the wait. The wait also ends when this node no longer `serves`.
     """
     before: dict[str, bool] = {}
     told: set[str] = set()
@@ -57,14 +57,14 @@ def server_stays_up() -> bool:
 
 
 def _jobs() -> dict[str, bool]:
-    """The units that systemd has a job for, and whether that job runs; else it waits for another."""
+    """The units that systemd has a job for. True: the job runs. False: the job waits for another job."""
     command = ["systemctl", "list-jobs", "--full", "--no-legend"]
     listed = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True, timeout=_ANSWER_S)
     return {row[1]: row[-1] == "running" for row in map(str.split, listed.splitlines()) if row[1:]}
 
 
 def keep_last_events(folder: Path, unheard: Iterable[Message]) -> None:
-    """Save how this primary ended, if no farmd has heard it. At a shutdown farmd ends before the agent does."""
+    """Save the events about this primary's end that farmd has not heard. At a shutdown farmd ends before the agent."""
     if kept := [event for event in unheard if event["type"] in _KEPT]:
         with suppress(OSError):  # They are in the log, too.
             (folder / _LAST_EVENTS).write_text(json.dumps(kept))

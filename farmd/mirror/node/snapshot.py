@@ -48,8 +48,8 @@ from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 FICLONE = 0x40049409
 _FILES = "files"
 _WAIT_S = 2.0
-"""Seconds that the agent's main loop waits at most for a snapshot. If it takes longer, the primary tries the resync
-again meanwhile."""
+"""Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, the primary tries
+the resync again meanwhile."""
 _REST = 20
 """Limits the cost of `look`: after a check of the snapshot that took one second, it rests for this many seconds."""
 
@@ -139,12 +139,12 @@ class CopySnapshot:
             await asyncio.wait({self._begin(self._check)})
 
     def make_room(self) -> None:
-        """A resync has found the disk full. Give the snapshot up, because it holds all blocks that were replaced."""
+        """A resync has found the disk full. Remove the snapshot: it keeps the replaced blocks from being freed."""
         if self._path.exists():
             self._begin(self._give_up)
 
     async def restore(self) -> MirrorRecord | None:
-        """Restore the copy from its snapshot. Returns its record; None without a snapshot. Raises FarmError."""
+        """Restore the copy from its snapshot. Returns the snapshot's record, or None. Raises FarmError."""
         record = self.record
         if record is not None:
             await asyncio.shield(self._begin(self._restore))

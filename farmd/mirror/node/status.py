@@ -24,8 +24,8 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2
 _TRIES_FOR_ROOM = 3
-"""The status reports a full target after this many failed resyncs. After the first, the target removes its snapshot,
-which may make room."""
+"""The status reports a full target after this many failed resyncs. After the first failure the target removes its
+snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
 """If the primary's newest generation began for one of these causes, a peer that is not in sync has never had it.
@@ -97,9 +97,9 @@ def _peer_may_serve(agent: Agent) -> bool:
 
 
 def _why(agent: Agent, status: MirrorStatus) -> str:
-    """The core's sentence. If the core would advise to promote this copy, the agent says what speaks against that.
+    """The sentence that explains the node's state: the core's, unless the agent knows of a fault that the core omits.
 
-    The cases are in the order of their weight: the first one that holds gives the sentence.
+    The most serious case comes first. The first case that holds gives the sentence.
     """
     if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
         return "it gets every change, but the last verify found that this copy differs from the primary's"
@@ -147,7 +147,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 
 
 def _how_to_choose(agent: Agent) -> str:
-    """Advice for when nobody is primary and the copies differ. It loses no write, whichever copy is right."""
+    """Advice for when nobody is primary and the copies differ. Following it loses no write, whichever copy is right."""
     last = agent.core.record.history[-1].node
     return (
         "farmd cannot know which copy is right. First copy both versions of each differing file out of the mirror: "
@@ -188,7 +188,7 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
 
 
 def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
-    """What is wrong with this node's disks now; "" if nothing is known."""
+    """What is wrong with this node's disks now, or else that the peer's disk hangs; "" if nothing is known."""
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
     if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:

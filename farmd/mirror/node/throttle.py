@@ -56,8 +56,8 @@ class Throttle:
     def _new_latencies(self, stats: Message) -> dict[str, float | None]:
         """Average nanoseconds of writes and syncs; None for a kind that seems not to have occurred.
 
-        That is inferred from an average that is 0 or has not changed, in whole microseconds. A steady load can repeat
-        its average by chance. The rate then rises for one tick too many.
+        A kind seems not to have occurred if its average, in whole microseconds, is 0 or has not changed. A steady load
+        can repeat its average by chance. The rate then rises for one tick too many.
         """
         fresh = {kind: stats[kind] * 1000.0 for kind in _KINDS if kind in stats}
         before, self._before = self._before, fresh

@@ -59,7 +59,7 @@ _START_SANDBOX = (
 def main() -> None:
     """Run the trial if farmd has asked for one. Remove all clones, and write the result.
 
-    Request and result are lines of `farmd.base.lineformat`. They lie in files, because either process may end first.
+    Request and result are lines of `farmd.base.lineformat`. They lie in files: farmd or the trial may end first.
     """
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)
@@ -124,7 +124,7 @@ class _WrittenPieces:
         self._turn: int | None = None
 
     async def fetch(self) -> None:
-        """Call it before each round. Raises FarmError."""
+        """Get the written pieces from the agent for the clone. Call this before each round. Raises FarmError."""
         while isinstance(self._clone, ImageClone) and not self._clone.shares:
             told = (await self._line.ask("written"))["data"]
             if self._turn not in (None, told["turn"]):

@@ -58,7 +58,7 @@ class ChildLoop:
         self._receiving.stop()
 
     def _read_orders(self) -> Iterator[tuple[Message, list[int]]]:
-        """Each order with its descriptors. They arrive with its first byte, so never after the order."""
+        """Yield each order with its descriptors. The descriptors arrive with the order's first byte, never later."""
         unread, fds = b"", list[int]()
         while True:
             try:
@@ -105,7 +105,7 @@ def _protect_process() -> None:
 
 
 def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
-    """End the process because a thread died of a defect; None: the main thread. On a primary the node then steps down.
+    """End the process: a thread died of a defect. `died` is None for the main thread. A primary then steps down.
 
     If the other threads went on, changes would wait forever for a log that no thread writes.
     """
