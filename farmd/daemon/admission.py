@@ -30,7 +30,7 @@ from farmd.joining.farmtext import NewMember
 from farmd.joining.token import VALID_S, JoinToken
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
-from farmd.model.nodes import Role
+from farmd.model.nodes import MAX_NODES, Role
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
 
@@ -144,7 +144,7 @@ class ClusterAdmission(Part):
             wanted = ""
         if wanted not in self._read():
             step = "Get another one with `farmctl invite` on a member"
-            raise NotPermitted("the token", "it was used already, or is older than ten minutes", step)
+            raise NotPermitted("the token", "it was used already, is mistyped, or is older than ten minutes", step)
         return wanted
 
     def _read(self) -> dict[str, Invitation]:
@@ -179,7 +179,9 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
     if replaced is not None:
         return NewMember(replaced.name, replaced.id, address, replaced.role is Role.WITNESS)
     taken = {member.id for member in config.members}
-    return replace(asked, number=next(number for number in range(64) if number not in taken))
+    if not (free := set(range(MAX_NODES)) - set(taken)):
+        raise Refused(asked.name, f"a cluster has room for {MAX_NODES} servers", "First run `farmctl remove NODE`")
+    return replace(asked, number=min(free))
 
 
 def _hash(secret: bytes) -> str:

@@ -110,8 +110,8 @@ class DrillDesk(Part):
             if not way["running"]:
                 break
             await asyncio.sleep(_POLL_S)
-        if way["trouble"]:
-            cause = f"it does not answer {node}: {way['trouble']}"
+        if way["trouble"] or way["running"]:
+            cause = f"it does not answer {node}: {way['trouble'] or f'no answer came within {_ANSWER_S:g} s'}"
             raise FarmError("its new primary", cause, "See `farmctl status`")
         return way
 

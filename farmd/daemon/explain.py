@@ -139,7 +139,7 @@ def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
             return rule
         raise NotFound(
             f"client {question.client}",
-            f"no rule serves an IPv{question.client.version} VIP",
+            f"no {question.protocol or 'tcp or udp'} rule serves an IPv{question.client.version} VIP",
             "Name a client of the VIPs' family: `farmctl status` lists them",
         )
     if question.vip not in config.vips:

@@ -16,7 +16,7 @@ from pathlib import Path
 from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
-from farmd.base.lineformat import opened, request_line
+from farmd.base.lineformat import answer_line, opened, request_line
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
@@ -97,7 +97,8 @@ class StandbyTrial:
                 if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
                     break
         except FarmError as error:
-            self._tell(FAILED, f"cannot be tried on its standby: {error}", "it cannot be tried on its standby")
+            with suppress(OSError):  # Else the result of the trial before would be told as new.
+                replace_file(self._folder / TRIAL_RESULT, answer_line(1, error))
             (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
         if self._goes_on():
             await asyncio.sleep(_AGAIN_S)

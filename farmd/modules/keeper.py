@@ -246,7 +246,7 @@ class ModuleKeeper:
 
     def last_will(self) -> str:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
-        return self._application.last_will() + self._file.unsettling if self.machine.runs else ""
+        return self._application.last_will() + self._file.unsettle_command if self.machine.runs else ""
 
     async def clear(self, but: Set[str] = frozenset()) -> None:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""

@@ -32,10 +32,10 @@ class LoopCounter:
         """A person gave an order: what went wrong before does not count any more."""
         self._at.clear()
 
-    def remaining(self, now_s: float) -> list[float]:
+    def ages_s(self, now_s: float) -> list[float]:
         """How long ago each counted action was, for the module's file."""
         return [now_s - at for at in self._at if now_s - at < self.interval_s]
 
     def restore(self, ages_s: list[float], now_s: float) -> None:
-        """Count again the actions whose ages `remaining` gave for the module's file."""
+        """Count again the actions whose ages `ages_s` gave for the module's file."""
         self._at = sorted(now_s - age for age in ages_s)

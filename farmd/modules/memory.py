@@ -72,7 +72,7 @@ class MemoryFile:
         return self.now.boot == boot_id()
 
     @property
-    def unsettling(self) -> str:
+    def unsettle_command(self) -> str:
         """A shell command after which the next farmd does not take the application for one that runs."""
         return f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/{_FILE}\n'
 
@@ -85,7 +85,7 @@ class MemoryFile:
             wanted=machine.wanted,
             settled=machine.busy is None and machine.state in RUNNING,
             rests=machine.busy is None and machine.state not in RUNNING,
-            loops=tuple(map(round, machine.loops.remaining(time.monotonic()))),
+            loops=tuple(map(round, machine.loops.ages_s(time.monotonic()))),
             trouble=machine.trouble,
             services=services,
             since=since,

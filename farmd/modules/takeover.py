@@ -313,8 +313,8 @@ class TakeoverMachine:
         elif _is_unfit_there(seen):
             return
         elif self._peer_is_default and not self._gave_back and seen.in_view and seen.peer_in_view:
-            # Give the module back only once: if it returns at once, the other node does not want it now.
-            self._handing = self._gave_back = now_s - self._in_sync_since_s >= RETURN_S
+            self._gave_back = now_s - self._in_sync_since_s >= RETURN_S  # Only once: the peer may not want it.
+            self._handing |= self._gave_back
 
     def _leave(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"

@@ -299,7 +299,7 @@ def test_the_count_survives_a_restart_of_farmd() -> None:
     loops.allow(0.0)
     loops.allow(5.0)
     later = LoopCounter(2, 10.0)
-    later.restore(loops.remaining(6.0), 100.0)
+    later.restore(loops.ages_s(6.0), 100.0)
 
     assert not later.allow(103.0)
     assert later.allow(104.5)

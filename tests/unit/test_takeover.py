@@ -340,6 +340,13 @@ def test_the_default_primary_gets_the_module_back_once() -> None:
     assert node.after(RETURN_S) == [MirrorVerb.SWAP]
 
 
+def test_an_ordered_swap_does_not_wait_until_the_default_primary_is_due() -> None:
+    node = Node(TakeoverMachine("node2", peer_is_default=True))
+    node.look(SERVES)
+    node.machine.hand_over()
+    assert node.after(1) == [MirrorVerb.SWAP]
+
+
 def test_a_default_primary_that_gives_the_module_up_does_not_get_it_again() -> None:
     node = Node(TakeoverMachine("node2", peer_is_default=True))
     node.look(SERVES)

@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -106,6 +107,18 @@ def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
         )
         runs.cancel()
         assert TrialStage(tmp_path).trial.last["text"].endswith("FATAL: no"), "also after a restart of farmd"
+
+    asyncio.run(asyncio.wait_for(story(), 30))
+
+
+def test_a_trial_that_cannot_start_has_not_passed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        stage = TrialStage(tmp_path)
+        monkeypatch.setattr(stage, "start", AsyncMock(side_effect=Refused("the unit", "it is masked", "Unmask it")))
+        stage.trial.begin()
+        await stage.trial._finish()
+        assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == ["module.trial_failed"]
+        assert not stage.trial.last["good"]
 
     asyncio.run(asyncio.wait_for(story(), 30))
 

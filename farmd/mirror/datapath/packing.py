@@ -131,7 +131,9 @@ def _check_room(source: Path, target: Path) -> None:
     disk = os.statvfs(target)
     if (room := disk.f_bavail * disk.f_frsize) < needed:
         cause = f"its files need {in_bytes(needed)}, but their destination has only {in_bytes(room)} free"
-        raise Refused("the image", cause, "Make room on the disk for a second copy, or choose a larger image")
+        raise Refused(
+            "the image", cause, "Make room on the disk for a second copy; a new image may also have to be larger"
+        )
 
 
 @contextmanager

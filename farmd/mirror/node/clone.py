@@ -178,7 +178,9 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"a second copy needs {size:.1f} GB beside it, and {room / 1e9:.1f} GB can be used"
-            step = "Make room, or keep the directory and the folder above it on one XFS or Btrfs: no room is needed"
+            step = (
+                "Make room, or keep the directory and the folder above it on one XFS or Btrfs: that needs next to none"
+            )
             raise Refused(str(above), cause, step)
 
 

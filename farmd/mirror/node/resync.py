@@ -249,7 +249,8 @@ class Resync:
             step = (
                 "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
                 "If they have not changed since the copies were in sync, copy them from there over those on the "
-                "primary. Then run `farmctl mirror resync NAME` and `swap` on the primary: nothing is lost that way"
+                f"primary. Then run `farmctl mirror resync {self.config.name}` and `swap` on the primary. "
+                "Nothing is lost that way"
             )
             raise SourceUnreadable("resync", cause, step)
         if counters["errors"] or counters["files_changing"]:
