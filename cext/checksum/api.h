@@ -43,7 +43,7 @@ struct checksum_options {
 	// durably before its first change. NULL: none.
 	const char *before_path;
 	const char *excluded; // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
-	uint32_t mode;	      // the target decides; the source ignores mode, reads, resume and probe_bytes
+	uint32_t mode;	      // enum checksum_mode. The source ignores mode, reads, resume and probe_bytes
 	uint32_t reads;	      // enum checksum_reads
 	uint32_t threads;
 	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
@@ -68,7 +68,7 @@ struct checksum_progress {
 	uint64_t read_bytes_s;	   // limit for contents that this side reads; 0: none
 	uint64_t files_seen;	   // names looked at
 	uint64_t bytes_hashed;	   // contents that this side has read and hashed
-	uint64_t bytes_compared;   // of the files whose contents both sides compared block by block
+	uint64_t bytes_compared;   // contents of files that both sides have compared block by block
 	uint64_t bytes_to_compare; // the sizes of those files, as far as they are known yet
 	uint64_t files_differing;  // differences in the report; one name may have two
 	uint64_t bytes_differing;  // contents that the source sends, or would send

@@ -18,9 +18,9 @@ int apply_make(int folder, const struct entry_message *wanted);
 // Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because changing the owner clears
 // bits of the mode and file capabilities.
 int apply_meta(int fd, const struct meta *meta, const struct buffer *xattrs);
-// Gives the inode at `path` another name. It must have the number `inode`, else ESTALE.
+// Gives the inode at `path` the further name `name` in `folder`. Fails with ESTALE if its number is not `inode`.
 int apply_link(int root, const char *path, uint64_t inode, int folder, const char *name);
-// Makes [offset, offset + length) read as zeros, as a hole if `hole` and the file system can.
+// Makes [offset, offset + length) read as zeros. With `hole`, makes the range a hole if the file system can do that.
 int apply_zeros(int fd, uint64_t offset, uint64_t length, int hole);
 int apply_data(int fd, uint64_t offset, const void *data, size_t length);
 

@@ -22,7 +22,7 @@ enum frame_type {
 	FRAME_LIST,    // u32 request, string folder
 	FRAME_SEGMENT, // see message.h
 	FRAME_PROBE,   // u32 bytes
-	FRAME_COMMIT,  // all that the target has made equal is on its disk: keep your memo
+	FRAME_COMMIT,  // all that the target has made equal is on its disk, so the source commits its memo
 	FRAME_BYE,
 	// source to target
 	FRAME_FOLDER,	   // string folder, u64 inode, u64 names, digest sum, u8 flags
@@ -45,7 +45,7 @@ struct frame {
 struct channel {
 	struct run *run;
 	int in, out;
-	int in_flags, out_flags; // as the caller had them
+	int in_flags, out_flags; // file status flags of `in` and `out`, which channel_close() restores
 	pthread_mutex_t lock;	 // guards all that is sent
 	struct buffer waiting;	 // small frames that wait to be sent together
 	uint64_t send_key, send_number, last_sent_ns;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The target's half of comparing contents: hashes its blocks, sends the digests, writes the blocks that come back. It
-// writes into the file itself, and sets time and mode last.
+// The target's half of comparing contents: hashes its blocks, sends the digests, writes the blocks that come back. The
+// target changes each file in place, and sets the file's time and mode last.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

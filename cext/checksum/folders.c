@@ -199,5 +199,5 @@ void folders_release(struct target *target, struct file_job *job)
 		memcpy(&folder, job->waiting.data + at, sizeof(folder));
 		release(target, folder, may_differ);
 	}
-	release(target, job->folder, job->unreadable); // file_again() has dealt with a change
+	release(target, job->folder, job->unreadable); // if the file changed, file_again() has marked the folder
 }

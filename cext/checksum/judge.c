@@ -173,7 +173,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	struct linked_inode *other;
 	int there = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
 
-	COUNT(&target->run, files_seen, !there); // the others were counted when this side was scanned
+	COUNT(&target->run, files_seen, !there); // the scan of this side has counted the names that exist here
 	if (listing->fd >= 0 && !there && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
 	verdict->there = there;

@@ -206,7 +206,7 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags, i
 	struct folder *folder = listing->folder;
 	int result = 0;
 
-	if (flags & ENTRIES_GONE) { // cuts the path down to the parent's, whose next listing deletes the directory
+	if (flags & ENTRIES_GONE) { // list the parent again: that listing deletes this directory
 		char *slash = strrchr(folder->path, '/');
 
 		if (!*folder->path)

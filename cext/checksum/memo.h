@@ -69,16 +69,16 @@ struct memo {
 	size_t pending_used;
 };
 
-// Loads this side's memos. Without a path in the options all functions here do nothing. -1: the run has failed.
+// Loads this side's memos. If the options have no `memo_path`, no memo is read or written. -1: the run has failed.
 int memo_open(struct memo *memo, struct run *run);
 void memo_close(struct memo *memo);
 struct memo_plan {
-	struct digest id;	// of the memo to write; if it is the partial memo's, that is continued
+	struct digest id;	// of the memo to write; if the partial memo has this id, the run continues that memo
 	struct digest believed; // of the memo to use as proof; 0: none
 	uint8_t attempt, believed_attempts;
 };
-// Begins a memo as the target has planned. If it cannot be written, `plan->id` becomes 0: the target then sends a plan
-// by which the source writes none either.
+// Begins a memo as the target has planned. If the memo cannot be written, `plan->id` becomes 0. The target sends the
+// plan after this call, so if the target writes no memo, the source writes no memo either.
 int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
 void memo_expect(const struct memo *memo, struct digest stamp);

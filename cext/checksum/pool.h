@@ -49,7 +49,7 @@ int pool_push(struct pool *pool, void *item);
 void pool_wait(struct pool *pool);
 // Finishes what is queued, then ends the threads. To end sooner `work` must ask run_stopping().
 void pool_stop(struct pool *pool);
-// -1 without memory. The caller calls scratch_free() then, too.
+// -1 without memory. The caller must call scratch_free() even after a failure.
 int scratch_make(struct scratch *scratch);
 void scratch_free(struct scratch *scratch);
 

@@ -32,7 +32,7 @@ struct run {
 	struct checksum_progress *progress;
 	struct checksum_error *error;
 	pthread_mutex_t lock; // guards error, report and limiters
-	int failed;	      // set after `error` was filled in; run_failed() pairs with that
+	int failed;	      // set after `error` was filled in, so a thread may read `error` once run_failed() is true
 	struct secret secret;
 	struct selection selection;
 	struct parts parts;
@@ -53,7 +53,7 @@ int run_failed(const struct run *run);
 // Whether the run has failed, or the caller wants it to end.
 int run_stopping(struct run *run);
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name);
-// These wait until the caller's rate limits allow `bytes` more to be sent, or to be read from the disk.
+// These wait until the caller's rate limits allow `bytes` more to be sent, or to be read (also from the page cache).
 void run_pace_sending(struct run *run, size_t bytes);
 void run_pace_reading(struct run *run, size_t bytes);
 

@@ -52,7 +52,7 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 	found->kind = CONTENT_HASH;
 	run_pace_reading(run, entry->meta.size);
 	COUNT(run, bytes_hashed, entry->meta.size);
-	// If the size changes meanwhile, this is the digest of what was read; the new ctime shows it.
+	// If the file's size changes meanwhile, the digest covers what was read. The file's new ctime shows the change.
 	if (file_digest(&run->secret, fd, entry->meta.size, scratch->data, &found->digest) < 0)
 		return skip(found, errno);
 	return 0;

@@ -211,7 +211,7 @@ static uint8_t compare(struct job *job, struct scratch *scratch, int *code)
 	*code = errno;
 	if (result < 0)
 		return SEGMENT_ERROR;
-	// Asked after reading, so that a change during it is noticed.
+	// Checks the file's version after reading, so that a change during the reading is noticed.
 	if (result > 0 || tree_stat(job->fd, "", &entry) ||
 	    source_version(&job->source->run.secret, &entry) != wanted->version)
 		return SEGMENT_CHANGED;

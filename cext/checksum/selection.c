@@ -48,7 +48,7 @@ int selection_has(const struct selection *selection, const char *folder, const c
 	if (!selection->active || selection->everything || !*name)
 		return 1;
 	if (path_join(path, folder, name))
-		return 1; // Its path is too long to look it up. Left out, it would pass for equal.
+		return 1; // The path is too long for a look-up. A skipped name would pass for equal.
 	return hashset_has(&selection->paths, key_of(path, strlen(path))) || selection_has_above(selection, path);
 }
 

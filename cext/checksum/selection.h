@@ -16,11 +16,11 @@ struct selection {
 // Loads the list from the options. -1 without memory.
 int selection_load(struct selection *selection, const struct checksum_options *options);
 void selection_free(struct selection *selection);
-// Whether the list has a directory above this path with a slash at its end.
+// Whether the list has an entry that ends with a slash and names a directory above this path.
 int selection_has_above(const struct selection *selection, const char *path);
-// Whether the run looks at this name: the list has it, or selection_has_above().
+// Whether the run looks at this name. True if there is no list, if the list has the name, or if selection_has_above().
 int selection_has(const struct selection *selection, const char *folder, const char *name);
-// Calls `each` for the directories to list: those that hold a name of the list.
+// Calls `each` for the directories to list: for an entry "a/b" that is "a", and for an entry "a/b/" that is "a/b".
 int selection_folders(const struct checksum_options *options, int (*each)(void *context, const char *folder),
 		      void *context);
 

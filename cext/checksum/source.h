@@ -21,7 +21,7 @@ struct source {
 	struct channel channel;
 	struct pool walkers, servers;
 	uint64_t walk_left; // directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED
-	uint32_t requests;  // in the queue; no other access depends on it
+	uint32_t requests;  // counts the requests in the queue of `servers`; no other access depends on it
 	int started;
 };
 

@@ -342,7 +342,7 @@ static int make_durable(struct target *target)
 	while (!target->committed)
 		if (take_frame(target))
 			return -1;
-	if (target->memo.attempt && run->progress->dirs_done) // also if the memo was dropped: its file may be left
+	if (target->memo.attempt && run->progress->dirs_done) // even a dropped memo may have left its file
 		wait_for_slack(since);
 	memo_commit(&target->memo);
 	return 0;

@@ -26,8 +26,8 @@ struct folder {
 	uint64_t source_inode; // of the directory that the source has listed
 	uint32_t files;	       // files whose contents must still be compared
 	int listed;	       // its list is complete
-	int may_differ;	       // something in it changed meanwhile, or is unreadable: not for the memo
-	int has_busy;	       // the contents of a file changed meanwhile: only its other files are for the memo
+	int may_differ;	       // an entry changed meanwhile, or is unreadable: the directory stays out of the memo
+	int has_busy;	       // a file's contents changed meanwhile: only the other files may go into the memo
 };
 
 // A regular file whose contents are being compared, segment by segment.
@@ -83,7 +83,7 @@ struct target {
 	struct pool scanners, hashers;
 	struct scratch scratch;	    // of the thread that talks to the source
 	pthread_mutex_t lock;	    // guards `todo` while the scanners compare directories
-	struct todo todo, again;    // to be listed in this sweep; in the next sweep
+	struct todo todo, again;    // directories to list in this sweep (`todo`), and in the next (`again`)
 	unsigned int sweep;	    // each sweep lists all of `todo`; then `again` becomes `todo`
 	struct hashset made;	    // directories that this run made; their metadata are not reported
 	struct hashset busy_files;  // inode_key() of files whose contents changed in the final sweep
@@ -131,7 +131,8 @@ int folder_again(struct target *target, struct folder *folder, const char *name)
 int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
-// The directory holds a further name of `inode`. So it is equal only when the job for the first name has ended well.
+// Call this if the directory holds a further name of `inode`. The directory then counts as equal only when the job for
+// the inode's first name has ended, and has found the file neither changed nor unreadable.
 int folder_await(struct target *target, struct folder *folder, const struct linked_inode *inode);
 // The job has ended: calls folder_done() for each directory that holds a name of its file.
 void folders_release(struct target *target, struct file_job *job);

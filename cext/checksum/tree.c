@@ -34,7 +34,7 @@ int tree_open_file(int root, const char *path, int flags)
 {
 	if ((flags & O_ACCMODE) == O_RDONLY && !(flags & O_PATH))
 		return open_quietly(root, path, flags | O_NOFOLLOW | O_NONBLOCK);
-	// O_NONBLOCK: a file may have become a FIFO meanwhile. openat2 refuses it together with O_PATH.
+	// O_NONBLOCK, because a file may have become a FIFO meanwhile. openat2 refuses that flag together with O_PATH.
 	return open_below(root, path, flags | O_NOFOLLOW | (flags & O_PATH ? 0 : O_NONBLOCK));
 }
 

@@ -58,7 +58,7 @@ static int read_one(const char *path, int follow, const char *name, struct buffe
 		return -1;
 	}
 	if (length && get(path, follow, name, value, (size_t)length) != length) {
-		to->used = start; // it changed at this moment, which its ctime will show
+		to->used = start; // the attribute has just changed, which the file's ctime will show
 		errno = EAGAIN;
 		return -1;
 	}

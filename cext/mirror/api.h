@@ -101,8 +101,9 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 // mirror_free(). After an error the file system is still mounted, and goes on working.
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
-// Sends every change to the peer from now on, whose copy must be equal. `stream_id` is new for each connection.
-// This and mirror_freeze wait for the changes under way, so the thread that confirms events must not call them.
+// Sends every change to the peer from now on. The peer's copy must be equal to this node's. `stream_id` must be new for
+// each connection. This function and mirror_freeze wait for the changes under way, so the thread that confirms events
+// must not call them.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
@@ -198,11 +199,11 @@ int mirror_confine(const struct confine_config *config, char *error, int error_s
 
 // Applies the stream below `backing` until it ends. Returns result->code.
 int receiver_run(const struct receiver_config *config, struct receiver_result *result);
-// Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way. 0:
-// resumes at once.
+// Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way.
+// If `ms` is 0, the call ends the pause instead.
 void receiver_pause(uint32_t ms);
-// For a trial: puts into `out` the numbers of the pieces (64 KiB of any file, see pause.c) that streams have written,
-// `room` at most, and forgets them. Returns how many.
+// Tells a trial which pieces (64 KiB of any file, see pause.c) the receiver has written. Puts the numbers of at most
+// `room` pieces into `out`, and forgets those pieces. Returns how many numbers `out` holds.
 uint32_t receiver_written(uint32_t *out, uint32_t room);
 
 #endif

@@ -289,7 +289,8 @@ void do_listxattr(struct worker *worker)
 	answer_xattr(worker, size, list, room);
 }
 
-// An ACL may have changed the mode. `drop_sgid`: the caller may not keep the set-group-ID bit.
+// Reads the inode's mode again, because a new ACL may have changed the mode. With `drop_sgid`, also clears the
+// set-group-ID bit on both nodes: the program that set the ACL may not keep that bit.
 static void after_xattr(struct mirror *fs, struct inode *inode, int fd, bool drop_sgid)
 {
 	struct change change = {.frame = {.op = WIRE_MODE}, .inode = inode};
@@ -316,7 +317,7 @@ static int set_within_limits(int fd, const struct change *change)
 	if (old < (ssize_t)change->data_len) {
 		size_t added = old < 0 ? strlen(change->name) + 1 : 0;
 		size_t bytes = XATTR_LENGTHS_BYTES + strlen(change->name) + change->data_len;
-		// Leaves room for one more name: XFS lists an ACL under two.
+		// Leaves room for one more name, because XFS lists an ACL under two names.
 		ssize_t length = inode_listxattr(fd, names, XATTR_LIST_MAX - XATTR_NAME_MAX - added);
 
 		for (ssize_t at = 0; at < length; at += (ssize_t)strlen(names + at) + 1) {

@@ -3,9 +3,10 @@
 // read-only copies of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py names.
 // Most of /proc would lead to the host's files. The process reaches the replicated directory and its own folder only
 // through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All
-// of its mounts are nodev. It loses its descriptors of other files. The process keeps the capabilities that it needs to
-// create files with any owner, mode and attributes. One of them, CAP_SYS_ADMIN, is there for attributes trusted.* and
-// security.*, but allows much more, so a seccomp filter refuses every system call that is not on a list (callfilter.c).
+// mounts in the cage are nodev. The process loses its descriptors of other files, but keeps pipes and sockets.
+// The process keeps the capabilities that it needs to create files with any owner, mode and attributes. One of them,
+// CAP_SYS_ADMIN, is there for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses
+// every system call that is not on a list (callfilter.c).
 // Nothing of this can be undone. The process has its own PID namespace from its start (confine.py).
 #define _GNU_SOURCE
 #include <errno.h>

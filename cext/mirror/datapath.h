@@ -48,7 +48,7 @@ struct inode {
 	struct inode *parent;
 	char *name;		 // the name in `parent` by which the peer can find the inode; NULL: none is known
 	struct inode *name_next; // in its hash chain of names
-	struct inode *bind_next; // the way back down, only while stream_bind() runs
+	struct inode *bind_next; // the child to bind after this inode; valid only while stream_bind() runs
 	struct inode *times_next, **times_at; // in the list of inodes whose time must be sent
 	uint64_t lookups;		      // look-ups that the kernel has not forgotten yet
 	uint64_t refs;			      // references from children and from the list of times; under stream_lock
@@ -136,7 +136,7 @@ struct mirror {
 	int root_fd, device, workers;
 	int devices[MAX_WORKERS]; // each worker's own descriptor of the mount
 	struct parts parts;
-	uint64_t mount_id; // of our own mount, so that no other at the same place is unmounted
+	uint64_t mount_id; // identifies this mount, so that no other mount at the same path is unmounted
 	pthread_t threads[MAX_WORKERS], sender, ack_thread, clock;
 	// The mount is ending, and no change may begin. refuse_if_stopping() reads this with changes_lock held.
 	atomic_bool stopping;
@@ -182,7 +182,7 @@ struct mirror {
 	struct chunk *queue, *queue_last;
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
 	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk
-	struct inode *times;	       // whose modification times must be sent
+	struct inode *times;	       // inodes whose modification times must be sent
 	uint64_t report_round;	       // rises whenever the data path must report all extents again (dirty.c)
 	struct inode **names;	       // hash table for tree_find
 	struct mirror_stats stats;     // `requests` grows atomically, without the lock, and orders nothing
@@ -204,9 +204,10 @@ struct worker {
 // event.c
 int events_start(struct event_ring *ring);
 void events_free(struct event_ring *ring);
-uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // its number
+uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // returns the event's number
 void event_say(struct mirror *fs, int kind, int code, const char *text);
-// Both functions return `error`. If it means that this node's disk fails, they tell Python. For the result of a sync:
+// The next two functions return `error`. They tell Python if `error` means that this node's disk fails.
+// For the result of a sync:
 int event_after_sync(struct mirror *fs, int error);
 // For the result of a read, a look-up or a change:
 int event_after_io(struct mirror *fs, int error);
@@ -248,10 +249,10 @@ struct change {
 void stream_change(struct mirror *fs, struct change *change);
 // Whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its fid.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
-// The rest with stream_lock held.
+// The caller of the remaining functions of stream.c must hold stream_lock.
 void stream_change_locked(struct mirror *fs, struct change *change);
-// Tells the peer which inode inode->fid is, by its name, if the peer does not know. Must come before a frame that takes
-// the name away.
+// Sends the inode's fid with its directory and name, unless the peer knows that fid already. Call this before sending a
+// frame that takes the name away.
 void stream_bind(struct mirror *fs, struct inode *inode);
 void stream_unbind(struct mirror *fs, struct inode *inode);
 void stream_ping(struct mirror *fs);
@@ -289,7 +290,7 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes);
 void inode_put(struct inode *inode, int fd);
 // Keeps an inode open that is about to lose a name. That may be its last name, and programs may have it open.
 void inode_keep_open(struct mirror *fs, struct inode *inode);
-// The same for an inode that never had a name. Takes `fd` over, which can read and write.
+// Keeps an inode open that never had a name. Takes `fd` over. `fd` must be open for reading and writing.
 void inode_keep_open_by(struct mirror *fs, struct inode *inode, int fd);
 int inodes_start(struct mirror *fs);
 void inodes_free(struct mirror *fs);

@@ -223,7 +223,8 @@ static bool is_paired(struct mirror *fs)
 	return fs->state == MIRROR_PAIRED;
 }
 
-// One system call, so that removing small files stays cheap. False if it fails.
+// Whether the file with this name has at most SMALL_BYTES. Only calls fstatat() on the file, so that removing small
+// files stays cheap. False if that call fails.
 static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 {
 	int at = inode_get(fs, dir);

@@ -28,8 +28,8 @@ static void fill_dirent(struct fuse_dirent *out, int part, const struct entry *e
 	memcpy(out->name, entry->name, len);
 }
 
-// An entry with its attributes, which spares the kernel a look-up. If they cannot be read, the kernel looks the name up
-// later.
+// Writes an entry with its attributes, which spares the kernel a look-up. If the attributes cannot be read, the kernel
+// looks the name up later.
 static void fill_plus(struct worker *worker, struct fuse_direntplus *out, int fd, const struct entry *entry, size_t len)
 {
 	struct inode *parent = inode_of(worker->fs, worker->in->nodeid), *inode = NULL;
@@ -44,7 +44,8 @@ static void fill_plus(struct worker *worker, struct fuse_direntplus *out, int fd
 	fill_dirent(&out->dirent, part, entry, len);
 }
 
-// Bytes, or -errno. 0: the end, which the kernel remembers.
+// Writes directory entries to `out`. Returns the number of bytes, or -errno. The kernel takes 0 for the end of the
+// directory, and remembers that end.
 static ssize_t fill(struct worker *worker, int dir, bool plus, char *out, size_t room)
 {
 	int part = handle_part(&inode_of(worker->fs, worker->in->nodeid)->handle);

@@ -68,11 +68,11 @@ void do_lookup(struct worker *worker)
 		reply(worker, event_after_io(fs, error), NULL, 0);
 		return;
 	}
-	fill_entry(fs, &out, inode, &st); // inode is NULL: the kernel may remember that there is none
+	fill_entry(fs, &out, inode, &st); // if inode is NULL, the kernel may remember that the name is missing
 	reply(worker, 0, &out, sizeof(out));
 }
 
-struct making { // of a new inode
+struct making { // what is needed to make a new inode
 	struct inode *parent, *inode;
 	const char *name, *target;
 	int dir, fd;

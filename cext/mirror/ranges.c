@@ -7,7 +7,7 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// Most bytes of one copy, because writers of both files wait for it.
+// One copy_file_range copies at most this many bytes, because writes to both files wait for the copy.
 #define MAX_COPY (16ull << 20)
 
 // An fallocate() that runs out of room has done a part of its work, which the peer would not get: ext4 has made the
@@ -23,7 +23,7 @@ static int allocate(struct mirror *fs, const struct inode *inode, int fd, const 
 	if (in->mode == FALLOC_FL_KEEP_SIZE || !fallocate(fd, (int)in->mode, offset, length))
 		return 0;
 	error = -errno;
-	if ((error == -ENOSPC || error == -EDQUOT) && !inode->excluded) { // only a resync can find what was done
+	if ((error == -ENOSPC || error == -EDQUOT) && !inode->excluded) { // only a resync can find the changes
 		HOLD_LOCK(&fs->stream_lock);
 		drop_peer(fs, EIO, "this node's disk became full in the middle of an fallocate");
 	}

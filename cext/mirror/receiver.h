@@ -17,9 +17,9 @@
 
 #define FID_BUCKETS  65536
 #define HELPERS	     2
-#define MOST_SYNCS   64		 // in the queue; with more, the reader does one before it reads on
+#define MOST_SYNCS   64		 // if more fsyncs are queued, the reader does the oldest before it reads on
 #define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
-#define OPEN_FILES   65536	 // at most, and at most half of the process's limit; for O_TMPFILE see fid_add()
+#define OPEN_FILES   65536	 // most inodes kept open; inode_open_limit() and fid_add() adjust this limit
 
 struct bound_inode { // an inode that the primary may name by its number `fid`
 	struct bound_inode *next;
@@ -55,7 +55,7 @@ struct receiver {
 	struct bound_inode **table;
 	int open_files, open_limit;
 	struct intake intake; // only the thread that reads the stream uses it
-	bool has_changed;     // the same; see note_change()
+	bool has_changed;     // only that thread uses this, too; see note_change()
 	_Atomic uint64_t
 	    acked; // the primary was told that all up to this frame is applied; no other access depends on it
 	pthread_mutex_t send_lock; // acks come from several threads
@@ -97,7 +97,8 @@ void distrust_copy(const struct receiver *receiver);
 // Call this before each change to the copy. The first call empties the file "before" durably: the record in it no
 // longer describes the copy (`CopySnapshot.before`). 0 or -errno.
 int note_change(struct receiver *receiver);
-// Queues an fsync that came in the stream, unless nobody waits for it and a queued one covers it. Takes `fd` over.
+// Queues an fsync that came in the stream. Skips the fsync if the primary does not wait for it and a queued fsync
+// covers it. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);
 struct sync_job *sync_next(struct receiver *receiver); // threads_lock held; the queue must not be empty
 void sync_finish(struct receiver *receiver, struct sync_job *job);

@@ -175,7 +175,8 @@ static void expect_ack(struct mirror *fs, const struct change *change, uint32_t 
 	fs->lag_frames++;
 }
 
-// Gives the frame its number and sends it. `hash` is the payload's. `change` is NULL for BIND, UNBIND and PING.
+// Gives the frame its number and sends it. `hash` is the hash of the payload. `change` is NULL for BIND, UNBIND and
+// PING.
 static void send_frame(struct mirror *fs, struct frame *frame, const struct change *change, const struct iovec *payload,
 		       int count, uint64_t hash)
 {

@@ -101,8 +101,9 @@ struct sync_job *sync_next(struct receiver *receiver)
 	return job;
 }
 
-// In mode async the primary takes a queued fsync for applied. Without a limit: 1. The queue grows while this disk is
-// the slower one. 2. A checkpoint waits behind it for so long that the primary drops this node.
+// In mode async the primary does not wait until a queued fsync is done. So the queue needs a limit. Else: 1. The queue
+// grows while this node's disk is slower than the primary's. 2. A checkpoint waits in the queue for so long that the
+// primary drops this node.
 bool sync_if_behind(struct receiver *receiver)
 {
 	struct sync_job *job;

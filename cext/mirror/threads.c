@@ -97,7 +97,7 @@ static void count_helper_ready(struct receiver *receiver, int error)
 static void *help(void *context)
 {
 	struct receiver *receiver = context;
-	int error = inode_thread_start(); // to apply frames it must act as their users
+	int error = inode_thread_start(); // this thread must make inodes as the users that the frames name
 
 	prctl(PR_SET_NAME, "mirror-take");
 	count_helper_ready(receiver, error);

@@ -49,7 +49,7 @@ static SSL_CTX *context_of(const struct mirror_tls_config *config, char *error, 
 	} else {
 		SSL_CTX_set_verify(context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
 		SSL_CTX_set_ciphersuites(context, "TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256");
-		// A session is never resumed, so no tickets. They would also come into the stream of acks.
+		// No session is resumed, so the server sends no tickets. Tickets would also mix with the acks.
 		SSL_CTX_set_num_tickets(context, 0);
 		SSL_CTX_set_mode(context, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
 		return context;

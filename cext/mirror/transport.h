@@ -22,7 +22,8 @@ void transport_prepare(int fd);
 ssize_t transport_send(struct transport *transport, const struct iovec *parts, int count);
 // Bytes read, 0 at the end of the stream, -EAGAIN if nothing is here, else -errno.
 ssize_t transport_receive(struct transport *transport, void *buffer, size_t size);
-// Waits until the link is readable (or writable, for `output`). 1, 0 after timeout_ms, -errno.
+// Waits until the connection is readable, or writable if `output` is set. Returns 1 then, 0 after `timeout_ms` or a
+// signal, or -errno.
 int transport_wait(struct transport *transport, int output, int timeout_ms);
 void transport_shutdown(struct transport *transport);
 

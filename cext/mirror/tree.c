@@ -47,7 +47,7 @@ void tree_name(struct mirror *fs, struct inode *inode, struct inode *parent, con
 
 	if (before)
 		tree_unname(fs, before);
-	parent->refs++; // before tree_unname(): it may be the old parent as well
+	parent->refs++; // before tree_unname(), because `parent` may also be the inode's old parent
 	tree_unname(fs, inode);
 	if (!copy) {
 		// Without memory the inode has no known name (unknown_names.c). Its old name would lead to another

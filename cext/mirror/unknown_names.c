@@ -39,7 +39,7 @@ int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 		return -ENOMEM;
 	count = gather(fs, handles, all);
 	for (int i = 0; i < count && found < room; i++) {
-		if (handle_has_names(&fs->parts, &handles[i], -1)) // after an error, too: it may have a name
+		if (handle_has_names(&fs->parts, &handles[i], -1)) // also on an error: the file may have a name
 			out[found++] = handles[i];
 	}
 	return found;

@@ -21,11 +21,11 @@ enum wire_op {
 	WIRE_PING = 1, // changes nothing; its ack shows the primary that the secondary lives
 	WIRE_BIND,     // `other` is the inode called name in directory `fid`
 	WIRE_UNBIND,   // `fid` is not used again
-	WIRE_CREATE,   // regular file `other`, name in `fid`, mode, umask, uid, gid
+	WIRE_CREATE,   // makes the regular file `other` in directory `fid`; uses name, mode, umask, uid, gid
 	WIRE_MKDIR,
-	WIRE_MKNOD,   // + rdev
+	WIRE_MKNOD,   // as WIRE_CREATE, but also uses rdev
 	WIRE_SYMLINK, // the payload's second name: where the link leads
-	WIRE_TMPFILE, // without a name
+	WIRE_TMPFILE, // as WIRE_CREATE, but the file gets no name
 	WIRE_LINK,    // inode `other` gets a name in `fid`
 	WIRE_UNLINK,
 	WIRE_RMDIR,
@@ -112,6 +112,6 @@ uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack);
 const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch);
 // NULL, or what is wrong with the payload, or with the checksum of both.
 const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t stream_id);
-const char *wire_op_text(int op); // for people; it fits behind "could not"
+const char *wire_op_text(int op); // words for an error message, to follow "could not"
 
 #endif

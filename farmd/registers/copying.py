@@ -14,8 +14,8 @@ from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 class CopyRegisters:
     """Asks the voters which registers exist, then reads each register. Reading copies its value to a quorum.
 
-    Drive it like a `Change`. Before a voter writes a roll that drops an old list, pass that roll's `settled`. To fill a
-    new disk, pass its voter as `needed`.
+    Use this class like a `Change`. To copy before a voter writes a roll that drops an old list of voters, pass the new
+    roll's field `settled`. To fill a new disk, pass that disk's voter in `needed`.
     """
 
     def __init__(

@@ -74,7 +74,7 @@ class Change:
         `needed`: these voters' disks must have the value, besides a quorum.
         """
         self.value: bytes | None = None
-        """What the register held, once that is known."""
+        """What the register holds at the end of this change: `new`, or the value that was found. None until then."""
         self._name, self._expected, self._new = name, expected, new
         self._random_bits, self._needed = random_bits, needed
         self._ordered = False
@@ -164,7 +164,7 @@ class Change:
         self.ask, self._answers = ask, {}
 
     def _is_settled(self, roll: Roll, having: Answers) -> bool:
-        """Whether it is enough that the voters `having` have a value on disk."""
+        """Whether enough voters have a value on disk. `having` holds the answers of the voters that have it."""
         return having.keys() >= roll.voters or (having.keys() >= self._must_have and majority_remembers(roll, having))
 
 

@@ -5,7 +5,8 @@
 
 A caller sends a request of `farmd.base.lineformat` over mutual TLS 1.3, and gets the answer when it is durable. In a
 farm a majority of the voters decides (`farmd.registers.majority`); the file with the roll of voters lies beside FOLDER.
-With `--alone` this server is the only voter, and answers only the mirror's two nodes, each for itself.
+With `--alone` this server is the only voter. It then answers only the mirror's two nodes, and a node may write only a
+new value that names that node as the holder.
 """
 
 from __future__ import annotations
@@ -87,9 +88,10 @@ class RegisterServer:
             return number, FarmError("the register", reason_and_file(error), "Mend that, then try again")
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
-        """Raise PeerError or ValueError unless a node asks, and a new value names that node as its holder.
+        """Raise PeerError or ValueError unless the caller is a node, and a new value names that node as its holder.
 
-        A node whose claim comes too late writes the other node's value again. A lone witness has that value already.
+        A node whose claim comes too late writes the other node's value again. That is allowed: a lone witness has that
+        value already, so the value is not new.
         """
         check_name(tls, node_name(1), node_name(2))
         if ask.value is None:

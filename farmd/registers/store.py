@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every store of registers can do, and which store a name means."""
+"""Defines the interface of all stores of registers, and opens the store that a name such as `file:/PATH` means."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class RegisterStore(Protocol):
 
 
 def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
-    """Open the store `file:/PATH`, `https://HOST/BUCKET` or `etcd://HOST:2379`. Raises BadRequest for another name."""
+    """Open the store `file:/PATH`, `http[s]://HOST/BUCKET` or `etcd[s]://HOST:2379`. Raises BadRequest otherwise."""
     check_place(place)
     kind, _, where = place.partition(":")
     if kind == "file":
@@ -59,7 +59,10 @@ def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
 
 
 def read_credentials(path: Path) -> Mapping[str, str]:
-    """Read the lines `id: ...` and `secret: ...` of a file; none if it does not exist. Raises BadRequest, OSError."""
+    """Read a file's lines `name: value`. The stores use `id`, `secret` and `region`.
+
+    A file that does not exist gives no credentials. Raises BadRequest, OSError.
+    """
     try:
         return parse_credentials(path.read_text(), path)
     except FileNotFoundError:

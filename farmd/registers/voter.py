@@ -22,7 +22,10 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class VoterAsk:
-    """A question. Without a roll: what do you have? With one: promise `ballot`, or accept `value` under it."""
+    """A question to a voter. Without a `roll`, the voter only tells what its disk has.
+
+    With a `roll`, the voter shall promise `ballot`. If there is also a `value`, it shall accept that under `ballot`.
+    """
 
     name: str
     """The name of the register."""
@@ -41,7 +44,7 @@ class VoterAnswer:
     names: frozenset[str]
     """All registers on this disk."""
     forgot: frozenset[Voters] = frozenset()
-    """The lists in which this voter does not count, because it lost the disk with its promises (rule 5)."""
+    """The lists of voters in which this voter does not count, because it lost its disk (rule 5 in `majority`)."""
 
     @property
     def granted(self) -> bool:
@@ -58,7 +61,7 @@ def needs_same_quorum(roll: Roll | None, other: Roll) -> bool:
 
 
 class Voter:
-    """Answers questions by what its disk has. `write` must not return before the disk has a cell.
+    """Answers questions from the cells on its disk. `write` must not return before the disk has the new cell.
 
     If `write` raises an error, `answer` raises it, too, and promises or accepts nothing.
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This server's part in the registers of the farm: what `farmd.registers.voter.Voter` needs, as files.
+"""Keeps in files what this server, as a voter, must remember of the registers (see `farmd.registers.voter.Voter`).
 
 `FOLDER/cells/NAME` has what was promised and accepted for a register. `FOLDER/new` exists until a replaced disk has all
 registers again. Registers and the farm's views use the same file for the roll of voters, so a voter never acts under
@@ -25,13 +25,16 @@ from farmd.registers.voterjson import cell_data, read_cell
 ROLL = "voters"
 """The roll's file, beside the folder of the registers."""
 _NAME = re.compile(r"[0-9a-f]{32}")
-"""A mirror's identity."""
+"""The name of a register: the identity of its mirror, in hexadecimal."""
 ALONE = Roll(NO_BALLOT, (frozenset({NodeId(1)}),))
 """The roll of a witness: it is the only voter."""
 
 
 class VoterDisk:
-    """Answers one question at a time, by what is on the disk now: the server may have joined another cluster since."""
+    """Answers one question at a time.
+
+    It reads the disk anew for each question, because the server may have joined another cluster meanwhile.
+    """
 
     def __init__(self, folder: Path, roll: Roll | None = None) -> None:
         """Without `roll`, the roll is read from its file for each question."""
@@ -53,7 +56,10 @@ class VoterDisk:
             return frozenset()
 
     def forget(self, lists: frozenset[Voters]) -> None:
-        """Record that this server has lost its votes in `lists`. Empty: it has all registers again. Raises OSError."""
+        """Record that this server does not count as a voter in `lists`, because it has lost its disk. Raises OSError.
+
+        Empty `lists` means that this server has all registers again.
+        """
         if lists:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             replace_file(self._folder / "new", json.dumps(sorted(map(mask_of, lists))).encode())

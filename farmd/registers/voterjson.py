@@ -21,7 +21,7 @@ def ask_data(ask: VoterAsk) -> dict[str, Any]:
 
 
 def read_ask(data: Any) -> VoterAsk:
-    """The inverse. Raises ValueError, LookupError or TypeError."""
+    """Read what `ask_data` has made. Raises ValueError, LookupError or TypeError."""
     roll, value = data["roll"], data["value"]
     return VoterAsk(
         str(data["register"]),
@@ -38,7 +38,7 @@ def cell_data(cell: Cell) -> dict[str, Any]:
 
 
 def read_cell(data: Any) -> Cell:
-    """The inverse. Raises ValueError, LookupError or TypeError."""
+    """Read what `cell_data` has made. Raises ValueError, LookupError or TypeError."""
     return Cell(_ballot(data["promised"]), _ballot(data["accepted"]), bytes.fromhex(data["value"]))
 
 
@@ -49,7 +49,7 @@ def answer_data(answer: VoterAnswer) -> dict[str, Any]:
 
 
 def read_answer(ask: VoterAsk, data: Any) -> VoterAnswer:
-    """The inverse: the answer to `ask`. Raises ValueError, LookupError or TypeError."""
+    """Read what `answer_data` has made, as the answer to `ask`. Raises ValueError, LookupError or TypeError."""
     forgot = frozenset(map(nodes_of, data["forgot"]))
     return VoterAnswer(ask, read_cell(data), read_roll(data["roll"]), frozenset(data["names"]), forgot)
 

@@ -29,9 +29,12 @@ Places = Mapping[NodeId, tuple[str, int]]
 _ROUND_S = 0.7
 """If no answer comes for this many seconds, the caller begins its attempt anew."""
 _WRITE_S = 2.0
-"""The same while voters write and none has refused. A new attempt would only make a slow disk write again."""
+"""Replaces `_ROUND_S` while voters write and none has refused: a new attempt would make a slow disk write again."""
 _SWAP_S = 5.0
-"""Seconds for a whole change, in which each voter writes twice. Must stay well below the wait of a new disk, 10 s."""
+"""Seconds for a whole change, in which each voter writes twice.
+
+This must stay well below the 10 s for which a voter with a new disk waits before it counts (rule 5 in `majority`).
+"""
 _MOST_BYTES = 1 << 16
 _Asked = asyncio.Task[tuple[NodeId, VoterAnswer | None]]
 
@@ -106,7 +109,7 @@ class _VoterConnection:
         self.trouble = ""
         """Why the last question has no answer."""
         self.standing = "answers"
-        """What people read of it if the last question has an answer."""
+        """What an error message says about this voter if the voter has answered the last question."""
         self._place, self._tls, self._server_name = place, tls, server_name
         self._free = asyncio.Lock()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None

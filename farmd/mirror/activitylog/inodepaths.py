@@ -150,9 +150,10 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
 def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, Place]) -> bool:
     """Whether an inode that the log names only seems to be gone, because the disk cannot read it.
 
-    By handle the kernel says ESTALE in both cases. By name it tells them apart. So this asks for a file by the name
-    under which it was last seen. The log keeps no such name for the directory of a NAME or NAMES extent, or for a
-    file's directory. If one of those seems gone, this opens all directories.
+    Asked by handle, the kernel says ESTALE both for a deleted inode and for an unreadable inode. Asked by name, the
+    kernel gives different errors. So this function asks for a file by the name under which the file was last seen. The
+    log keeps no such name for the directory of a NAME or NAMES extent, or for a file's directory. If such a directory
+    seems to be gone, this function opens all directories.
     """
     files, folders = set[bytes](), set[bytes]()
     for extent in extents:

@@ -82,8 +82,8 @@ class JournalFile:
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
     """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
 
-    A damaged file is replaced, because its editions are counted from 0 again. If the file were kept, a reader could
-    take one of its old editions for the newest.
+    A damaged file is replaced, because the writer then counts editions from 0 again. If the file were kept, a reader
+    could take one of its old editions for the newest.
     """
     with ExitStack() as opened:
         file = opened.enter_context(closing(JournalFile(path, mirror)))

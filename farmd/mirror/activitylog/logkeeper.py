@@ -26,7 +26,10 @@ from farmd.mirror.activitylog.journalfile import open_for_writing
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
-"""Time between checkpoints while paired. After a crash, all extents that changed since the last one are compared."""
+"""Time between checkpoints while the peer is attached.
+
+After a crash, a resync compares all extents that changed since the last checkpoint.
+"""
 COOL_S = 5.0
 """Time between two calls of `ActivityLog.cool` while the peer is away."""
 _WAIT_S = 60.0
@@ -58,7 +61,7 @@ class LogKeeper:
         """
         self.fs, self._tell, self._failed = fs, tell, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
-        """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest that `may_forget` has got."""
+        """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest number given to `may_forget`."""
         self._file, bitmap = open_for_writing(path, mirror)
         if bitmap is None:
             bitmap, has_unsynced_data = Bitmap(everything=True), False

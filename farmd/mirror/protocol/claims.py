@@ -96,9 +96,9 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     """The arbiter told what its register holds. If the register has changed, that shows how the open claim ended.
 
-    A primary, or a node that is being promoted, waits for the answer to its claim instead. Otherwise: 1. the node reads
-    the register, then claims it, and the claim is granted; 2. the older reading arrives first, and the node takes it
-    for a denial.
+    A primary, or a node that is being promoted, waits for the answer to its claim instead. If it did not wait: 1. the
+    node reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant,
+    and the node takes that reading for a denial.
     """
     claim = state.record.claim
     if claim is None:
@@ -124,7 +124,10 @@ def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> No
 
 
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim a register that has lost this primary's generation. Denied if the register changed after it was read."""
+    """Claim a register that has lost this primary's generation.
+
+    The arbiter denies the claim if the register has changed since this node read it.
+    """
     new = Generation(state.record.generation.epoch + 1, state.draw_tag())
     state.persist(claim=Claim(register.generation, new, ClaimReason.ALONE), peer_stale=True)
     ask_arbiter(state, now_ns)
@@ -169,9 +172,9 @@ def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> 
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
-    """A primary's disk failed: hand over to a peer that is in sync and can write. Without one, go on serving.
+    """A primary's disk failed: hand over to a peer that is in sync and can write.
 
-    `is_log`: the activity log cannot be written. Then a primary without such a peer steps down.
+    Without such a peer the primary goes on serving. But it steps down if the activity log cannot be written (`is_log`).
     """
     text = f"the disk of this copy failed: {cause}"
     if state.phase is MirrorPhase.PRIMARY and state.can_peer_take_over:

@@ -304,7 +304,7 @@ class MirrorCore:
             return
         state.disk_failed = True
         if state.record.was_primary or not state.record.consistent:
-            return  # A primary that crashed or stepped down stays consistent: only it may have its last writes.
+            return  # The copy of a primary that crashed or stepped down stays consistent: the peer may lack its writes.
         state.persist(consistent=False)
         state.publish(
             MirrorEventType.DISK_FAILED,

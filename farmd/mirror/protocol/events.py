@@ -134,11 +134,11 @@ class DiskFailed:
 
 @dataclass(frozen=True, slots=True)
 class DiskHangs:
-    """The data path waits for a disk that reports no error. An empty `cause`: it does not wait any more."""
+    """The data path waits for a disk that reports no error. An empty `cause` means that the disk answers again."""
 
     cause: str
     is_overdue: bool = False
-    """It has waited for so long that the peer should take over."""
+    """The data path has waited for so long that the peer should take over."""
 
 
 @dataclass(frozen=True, slots=True)

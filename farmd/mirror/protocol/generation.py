@@ -46,7 +46,10 @@ class Cause(StrEnum):
     ALONE = "alone"
     """A primary went on without its peer, or claimed a register that was lost or may name a given-up copy."""
     FORCED = "forced"
-    """A forced claim began it: the administrator overruled the register, or promoted a half-synced copy."""
+    """A forced claim began the generation: the administrator overruled the register, or promoted a half-synced copy.
+
+    Or a primary claimed by force because its peer had no copy, and the grant came after that primary had left its role.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generati
 from farmd.model.nodes import NodeId
 
 RESTORED_GAP = 2
-"""No crash leaves the tallies of two nodes this far apart: see `tally`."""
+"""A node whose tally is at least this far behind is new or was restored. No crash causes such a gap: see `tally`."""
 
 
 class Plan(StrEnum):
@@ -92,8 +92,8 @@ class Consistent:
 class Resigned:
     """From the primary: I am not primary any more. `handover`: take over.
 
-    It follows a checkpoint, so the peer has all that was acknowledged. A primary whose disk has failed or hangs sends
-    it at once: then the peer has only what the `AckMode` promises.
+    The primary sends this message after a checkpoint, so the peer has all that was acknowledged. A primary whose disk
+    has failed or hangs sends it without a checkpoint: then the peer has only what the `AckMode` promises.
     """
 
     generation: Generation

@@ -59,7 +59,7 @@ class MirrorRecord:
     """The generations from which a peer can be resynced by the activity log (rule 9 in `core`)."""
     history: History = ()
     tally: int = 0
-    """Rises before the activity log forgets changes, and so shows a restored node (rule 10 in `core`)."""
+    """Rises before the activity log forgets changes. A restored node's tally is too low (rule 10 in `core`)."""
 
     @property
     def is_blank(self) -> bool:
@@ -68,7 +68,7 @@ class MirrorRecord:
 
     @property
     def half_synced(self) -> bool:
-        """A resync has begun to overwrite the copy and has not ended, its disk has failed, or it was uncovered.
+        """A resync has begun to overwrite the copy and has not ended, the disk failed, or the copy was uncovered.
 
         *Uncovered*: programs could write to the copy without the mirror (`farmd.mirror.datapath.covers`).
         """

@@ -5,9 +5,9 @@ The primary first stops serving applications. Then it makes its copy durable, an
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
-`stop` without `force`. Two kinds of order wait here instead: one from before the hang, and the `Stop` that a signal
-causes. With `force`, or when the hang has lasted for `hangingdisk.HANDOVER_PEER_TIMEOUTS` times `peer_timeout_s` (three
-minutes by default), the primary steps down instead. The copies are then as after a crash.
+`stop` without `force`. An order from before the hang is not refused: it waits here until the disk answers. So does the
+`Stop` that a signal causes. With `force`, or when the hang has lasted for `hangingdisk.HANDOVER_PEER_TIMEOUTS` times
+`peer_timeout_s` (three minutes by default), the primary steps down instead. The copies are then as after a crash.
 """
 
 from __future__ import annotations
@@ -93,7 +93,11 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
 
 def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
-    """Tell people. If the hang lasts, hand over to a peer in sync. Without one, only this copy has the newest data."""
+    """Report that the disk hangs, or that it answers again. If the hang lasts, hand over to a peer in sync.
+
+    Without such a peer the node stays primary, because only its copy may have the newest data. If an order to resign
+    waits, the node steps down with or without such a peer.
+    """
     hung, state.disk_hangs = state.disk_hangs, bool(event.cause)
     if state.disk_hangs and not hung:
         state.publish(MirrorEventType.DISK_HANGS, event.cause)
@@ -150,7 +154,10 @@ def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
 
 
 def _await_takeover(state: MirrorState, now_ns: int) -> None:
-    """Refuse a promotion until the peer has answered. With the operator's arbiter both nodes could be promoted now."""
+    """Refuse a promotion of this node until the peer has answered the handover.
+
+    Otherwise the operator's arbiter could let both nodes become primary.
+    """
     if state.session is not None:
         state.handed_over = True
         state.peer_due_ns = now_ns + state.settings.answer_ns
@@ -166,7 +173,8 @@ def on_hello(state: MirrorState, hello: Hello) -> None:
 def on_flushed(state: MirrorState) -> None:
     """This copy is durable, so the primary resigns without its peer.
 
-    If it had gone on alone, only this copy may be promoted next. If it lost the peer while it resigned, either may.
+    If the primary had gone on alone, only this node may be promoted next. If the primary lost its peer while it
+    resigned, either node may be promoted.
     """
     if state.phase is not MirrorPhase.RESIGNING or state.resign_order is None:
         return

@@ -151,7 +151,7 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
 
 
 def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
-    """The peer may be promoted from now on. Drop all bases (rule 9 in `core`): no older copy is left."""
+    """The peer may be promoted from now on. Drop all bases (rule 9 in `core`): the peer has the current generation."""
     if state.peer_sync not in {PeerSync.CONFIRMING, PeerSync.SYNCED}:
         return
     if message.generation != state.record.generation:

@@ -62,7 +62,7 @@ class MirrorPhase(StrEnum):
     WAITING = "waiting"
     """It is not primary, and follows no primary."""
     CLAIMING = "claiming"
-    """It is to become primary, and the arbiter has not answered."""
+    """The node is being promoted, and the arbiter has not answered its claim yet."""
     PRIMARY = "primary"
     RESIGNING = "resigning"
     """The node is still primary, but waits for applications to leave and makes its data durable."""
@@ -182,7 +182,7 @@ class MirrorState:
     resign_order: Demote | Stop | None = None
     """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS
-    """When the primary resigns, even if the arbiter's answer is missing."""
+    """When the primary resigns, even if the arbiter's answer or the peer's `Consistent` is still missing."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0
@@ -218,7 +218,7 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """The peer has a copy, even a half-synced one, and its tally shows that this node was set back."""
+        """This node was restored: its tally is far behind that of a peer that has a copy, even a half-synced copy."""
         theirs = self.peer_hello or self.earlier_hello
         return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
 
@@ -249,7 +249,10 @@ class MirrorState:
 
     @property
     def why_half_synced(self) -> str:
-        """Why this copy is not to be trusted. The record does not tell an interrupted resync from an uncovered copy."""
+        """Why this copy is not to be trusted.
+
+        The record does not show whether a resync was interrupted or the copy was uncovered, so the text names both.
+        """
         if self.disk_failed:
             return "its disk failed a read or a write"
         return f"a resync from {self.peer_name} was interrupted, or the directory was uncovered"

@@ -67,7 +67,7 @@ def _newer(state: MirrorState) -> str | None:
     # A half-synced copy may have writes that the other lacks: its disk may have failed while it was primary alone.
     if (state.has_stale_peer and not mine.consistent) or (state.newer_peer and not theirs.consistent):
         return None
-    # A server that was restored to an earlier moment may have the peer's generation. Only its tally shows it is older.
+    # A node that was restored to an earlier moment may have the peer's generation. Only the tallies show the restore.
     if mine.consistent and theirs.consistent and (mine.is_restored(theirs) or theirs.is_restored(mine)):
         return "peer" if mine.is_restored(theirs) else "this"
     return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)

@@ -30,7 +30,7 @@ def on_disks_synced(state: MirrorState, number: int) -> None:
 
 
 def on_hello(state: MirrorState, theirs: Hello) -> None:
-    """A target or secondary takes the primary's tally if that is higher. A primary takes its next step."""
+    """A target or secondary takes the primary's tally if that is higher. A primary goes on towards `tally_goal`."""
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         _next_step(state)
     elif theirs.tally is not None and theirs.tally > state.record.tally:
@@ -38,7 +38,7 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 
 
 def _next_step(state: MirrorState) -> None:
-    """When the peer has this node's tally: add one, or at the goal let the log forget. Until then do nothing.
+    """Raise this node's tally by one, once the peer has the same tally. If both are at the goal, let the log forget.
 
     If the peer's release keeps no tally (before commit 78e2d287), the log may forget at once.
     """

@@ -93,9 +93,10 @@ def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
     """This copy is consistent: a resync had not changed it yet, or the agent took it back from its snapshot.
 
     The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
-    that the agent took back, so the next resync of such a copy compares everything.
-    The tally goes back, too. Otherwise a node that is behind (rule 10 in `core`) would keep the primary's tally, which
-    it took as target, and no longer look behind.
+    that comes from the snapshot, so the next resync of such a copy compares everything.
+
+    The node also gets its old tally back. As a target it took the primary's tally. If it kept that tally, nobody could
+    see any more that the node is behind (rule 10 in `core`).
     """
     if state.phase is not MirrorPhase.WAITING or not state.record.half_synced:
         return

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads and sets mode, owner, modification time and extended attributes (with them ACLs) of a file.
 
-Descriptors may be O_PATH. C sets them (`cext/metadata.h`), as for the data path and the checksum engine.
+The file's descriptor may be opened with O_PATH. C code sets the attributes (`cext/metadata.h`); the data path and the
+checksum engine use the same code.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from farmd.mirror.datapath.native import checked, library
 Attributes = dict[str, Any]
 
 _XFS_ACL = "trusted.SGI_ACL_"
-"""XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so it is left out."""
+"""XFS lists each ACL a second time under such a name. Removing that name removes the ACL, so a resync ignores it."""
 
 
 def read(fd: int, st: os.stat_result) -> Attributes:
@@ -74,8 +75,9 @@ def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise
-        # On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
-        # ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
+        # On ext4 all attributes of a file share little room, and old values may be in the way. Without the old
+        # values, the new values fit as they do on the source. What cannot be removed, such as a label of SELinux, is
+        # overwritten.
         for name in wanted:
             c.mirror_remove_attribute(fd, bytes.fromhex(name))
         _give_extended(fd, wanted)

@@ -54,9 +54,9 @@ class DifferenceKind(IntEnum):
     META = 5
     LINKS = 6
     CHANGING = 7
-    """The source changed each time it was read, so its copy may mix two moments."""
+    """The source's file changed each time it was read, so the target's file may mix contents of two moments."""
     UNREADABLE = 8
-    """It was not compared: the source cannot read it, or another file system is mounted there."""
+    """The name was not compared: the source cannot read it, or another file system is mounted there."""
 
 
 PHASES = ("greeting", "comparing directories", "contents", "making durable", "done")
@@ -130,13 +130,13 @@ class PassProgress:
 
     @classmethod
     def read(cls, told: Mapping[str, int]) -> PassProgress:
-        """Read the counters of another process. It may be of another release, and know more of them, or fewer."""
+        """Read the counters of another process. That process may run another release, with more or fewer counters."""
         counters = dict(told)  # A hostile peer may send anything; this raises TypeError or ValueError.
         return cls(**{name: counters.get(name, 0) for name in cls.__dataclass_fields__})
 
     @property
     def share(self) -> float:
-        """How much of the phase "contents" the target has done, 0 to 1, by the directories listed so far."""
+        """The target's progress in the phase "contents", 0 to 1, estimated from the directories listed so far."""
         if self.phase < 2 or not self.dirs_listed:
             return 0.0
         if not self.bytes_to_compare:
@@ -154,7 +154,7 @@ class Difference:
 
 
 class OtherEndFailed(PeerError):
-    """The other end of a run has failed, and has sent why. That says nothing about this end's disk."""
+    """The other end of a run has failed, and has sent the reason. That says nothing about this end's disk."""
 
 
 _HEAD = struct.Struct("=III")

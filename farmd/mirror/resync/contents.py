@@ -82,11 +82,12 @@ class FileSender:
     def send_differing(self, path: bytes, ranges: list[Range], *, may_make_anew: bool = True) -> None:
         """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
 
-        Without ranges, only the size is compared. If it differs, the file counts as missing.
+        Without ranges, only the size is compared. If it differs, the file counts as missing, unless it is empty here.
 
-        With `may_make_anew`, the target makes the file anew if it lacks it, or if its file has more names. The caller
-        must then give ranges that cover the file, and send its other names: the target checks neither. Without it, the
-        target reports a file that it lacks, or that has another number of names, as missing.
+        With `may_make_anew`, the target makes the file anew if it lacks the file, or if its own file has more names.
+        The caller must then give ranges that cover the file, and send the file's other names: the target checks
+        neither. Without `may_make_anew`, the target reports the file as missing if it lacks the file, or if its own
+        file has another number of names.
 
         Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
         """
@@ -168,7 +169,7 @@ class FileSender:
 
 
 def _for_reading(file: int) -> handles.OpenFd[int]:
-    """Open the file of an O_PATH descriptor. Not by its path: that may lead to something else now, such as a FIFO."""
+    """Open the file through its O_PATH descriptor. The file's path may lead to something else now, such as a FIFO."""
     return handles.scoped(os.open(handles.through(file), os.O_RDONLY | os.O_CLOEXEC))
 
 

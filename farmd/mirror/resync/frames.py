@@ -111,7 +111,7 @@ class FrameSocket:
             cause = f"its last round took longer than {self._sock.gettimeout():g} s, for which changes may be frozen"
             raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}")
         head = _to_json(meta).encode() if meta else b""
-        if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse it, each time again.
+        if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse this frame on every try.
             raise LogWrong(
                 "the activity log",
                 "a directory has too many files for a resync from this log",

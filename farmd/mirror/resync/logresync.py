@@ -26,7 +26,7 @@ from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 _QUICK_S = 0.25
 """If a round takes less than this many seconds and leaves nothing, the last round follows."""
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
-"""The resync skips to its last round only if no more than this differs: see `ActivityLog.has_little`."""
+"""If no more than this differs, the resync skips to its last round: see `LogResync.has_little`."""
 _SYNC_BYTES = 512 << 20
 """If a round sent more than this and skipped no file, both disks are synced: no later resync sends it again."""
 
@@ -62,7 +62,7 @@ class LogResync:
         """Since when changes are frozen."""
         self._round_began = 0.0
         self._sender: RoundSender
-        """The sender of the current round, or of the last round."""
+        """The sender of the current round, or of the round that has just ended."""
         self._work = RoundWork()
         """What the next round must send besides what the log names."""
         self.result = LogResyncResult()
@@ -118,7 +118,7 @@ class LogResync:
         """See `ResyncProgress`. The last round ignores the rate limit.
 
         So before the first round, "little" is at most what that limit allows in `_QUICK_S`.
-        Later rounds only send what programs write meanwhile. To ask for less there could keep the resync from ending.
+        Later rounds only send what programs write meanwhile. So small a limit could then keep the resync from ending.
         """
         rate = 0 if self.result.rounds else self._rate_bytes_s()
         few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES

@@ -49,7 +49,7 @@ class LogResyncTarget:
         """The primary must not name a path that the patterns in `excluded` match.
 
         The target deletes an excluded path only together with a directory above it.
-        It calls `on_first_change` before it first changes the copy, and never if the copy is equal already.
+        The target calls `on_first_change` before it first changes the copy, and never if the copy is equal already.
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded

@@ -28,7 +28,7 @@ UNLIMITED_BYTES_S = 1 << 30
 SMOOTHING = 0.5
 """Weight of a new sample in the smoothed latency."""
 LEARNING = 0.2
-"""Weight of a new sample in the usual latency, if the sample is faster."""
+"""Weight of the smoothed latency in the usual latency, if the smoothed latency is the lower of the two."""
 LOW_TIMES_FLOOR = 4
 """A rate counts as low up to this many times the floor. So a rate that doubles in an idle moment is still low."""
 LEARN_AFTER = 8
@@ -61,7 +61,7 @@ class Latency:
     def sampled(self, ns: float | None, *, learns: bool) -> Latency:
         """Add a sample: the present average latency; None if there was no such operation since the last sample.
 
-        `learns`: the resync is so slow that the sample counts as usual.
+        `learns`: the resync is so slow that the present latency counts as the usual latency.
         """
         if ns is None:
             return replace(self, now_ns=None)
@@ -102,7 +102,7 @@ class Controller:
 
     @classmethod
     def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> Controller:
-        """A resync begins. The arguments are the latencies before it, in nanoseconds; None: no such operation."""
+        """A resync begins. `changes_ns` and `syncs_ns` are the latencies before the resync; None: no such operation."""
         return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> Controller:

@@ -4,9 +4,11 @@
 Names are sent first (a directory before what is in it), then files with several names, then contents, and at last the
 attributes of directories. Excluded paths are left out.
 
-If a round must make a path equal whose file has several names, it needs all those names. The log knows the names that
-changed, and at most one more. If others are missing, `inodepaths.names_of` looks for them after this round, and the
-next round sends the file. To send changed contents or attributes of a regular file, one name is enough.
+A file may have several names (hard links). To make one of its paths equal, a round needs all its names. The log knows
+the names that changed, and at most one more. If other names are missing, `inodepaths.names_of` looks for them after
+this round, and the next round sends the file.
+
+To send changed contents or attributes of a regular file, one name is enough.
 """
 
 from __future__ import annotations
@@ -200,7 +202,8 @@ class RoundSender:
         """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
 
         Of a large file with one name only the size is compared; one with several names is compared in full.
-        A large file that the target lacks, or has in another size, is left to the next round, which marks it first.
+        A large file that the target lacks, or has in another size, is left to the next round. Before that round, the
+        primary marks the file's path in its activity log.
         """
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
         if names is None:

@@ -30,7 +30,7 @@ class ResyncStep(StrEnum):
     RECEIVE_BITMAP = "receive what the target's own log names"
     """The target may have been a primary that crashed while it wrote. Its copy may differ there, too."""
     FIND_NAMES = "search all directories, if a file has names that are not known; mark paths in the activity log"
-    """It marks the paths that the round must make equal."""
+    """This step marks, in the primary's log, the paths that the round must make equal besides its batch."""
     TAKE = "take what the log names, at a moment between two changes"
     SEND = "send what was taken, and what the round before has left"
     AWAIT_APPLIED = "wait until the target has applied it"
@@ -79,7 +79,7 @@ class ResyncProgress(Protocol):
         """So little is left that the last round can follow."""
 
     def was_quick(self) -> bool:
-        """The round before took so little time that the last one can follow."""
+        """The round before took so little time that the last round can follow."""
 
     def sent_much(self) -> bool:
         """The round before sent so much that another resync should not have to send it again."""
