@@ -49,8 +49,8 @@ int xattrs_same(struct target *target, int fd, const char *name, const struct en
 }
 
 // 1: the contents are the same, 0: they are not, 2: the blocks must be compared. -1 and errno.
-static int data_same(struct target *target, struct listing *listing, const struct entry_message *wanted,
-		     const struct entry *mine)
+static int judge_data(struct target *target, struct listing *listing, const struct entry_message *wanted,
+		      const struct entry *mine)
 {
 	struct digest digest;
 	char text[LINK_BYTES];
@@ -120,7 +120,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	int same_xattrs = 1, same_data = 1;
 
 	if (!trusted) {
-		same_data = data_same(target, listing, wanted, mine);
+		same_data = judge_data(target, listing, wanted, mine);
 		if (same_data < 0 || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
 			if (errno == EAGAIN) { // a program has a file lease on it, or an attribute has just changed
 				verdict->is = NAME_CHANGING;

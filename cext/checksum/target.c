@@ -220,7 +220,7 @@ static int compare_folders(struct target *target, const struct digest theirs[2])
 	return failed || run_stopping(&target->run) ? -1 : 0;
 }
 
-static struct slot *free_slot(struct target *target)
+static struct slot *vacant_slot(struct target *target)
 {
 	for (unsigned int i = 0; i < WINDOW; i++) {
 		struct slot *slot = &target->slots[i];
@@ -263,7 +263,7 @@ static unsigned int listings(const struct target *target)
 static int ask_more(struct target *target)
 {
 	while (target->slots_in_use < WINDOW) {
-		struct slot *slot = free_slot(target);
+		struct slot *slot = vacant_slot(target);
 		int asked = 1;
 
 		if (target->first_job)

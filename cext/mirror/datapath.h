@@ -298,6 +298,7 @@ void inodes_free(struct mirror *fs);
 // times.c: modification times are sent at fsync and once a second
 void times_note(struct mirror *fs, struct inode *inode);
 void times_send(struct mirror *fs, struct inode *inode);
+// Sends the times of up to 65,536 inodes: more than programs can change between two calls, a second apart.
 void times_send_all(struct mirror *fs);
 // The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time, and frees the
 // inode unless a child still refers to it.
