@@ -34,7 +34,7 @@ static inline struct digest inode_key(const struct run *run, uint64_t inode)
 // What is known of one name.
 struct examined {
 	uint8_t kind;
-	unsigned int attempt;
+	unsigned int attempt;	     // the attempt that noted it in the memo (memo.h); 0: none
 	struct digest digest, stamp; // with CONTENT_SKIP `digest` is the errno
 	char link_text[LINK_BYTES];
 	struct buffer *xattrs;

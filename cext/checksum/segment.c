@@ -150,9 +150,9 @@ static int compare_buffers(struct job *job, uint64_t offset, uint64_t length, co
 static int compare_range(struct job *job, uint64_t offset, uint64_t length, struct scratch *scratch)
 {
 	// Where the target has zeros, nearly all data will be sent, so it must be read anyway.
-	int may = !(job->wanted->flags & SEGMENT_ZEROS);
+	int may_map = !(job->wanted->flags & SEGMENT_ZEROS);
 	struct mapping *mapping =
-	    may && !job->source->run.options->from_disk ? mapping_open(job->fd, offset, (size_t)length) : NULL;
+	    may_map && !job->source->run.options->from_disk ? mapping_open(job->fd, offset, (size_t)length) : NULL;
 	int result = compare_buffers(job, offset, length, mapping, scratch);
 
 	mapping_close(mapping);

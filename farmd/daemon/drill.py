@@ -39,7 +39,10 @@ _DONE, _FAILED = "module.drilled", "module.drill_failed"
 
 
 class DrillDesk(Part):
-    """Runs one drill at a time, and logs its result as an event. Keeps the last result of each module."""
+    """Runs one drill at a time, and logs its result as an event.
+
+    Keeps how each module's last failover drill went, or why a drill broke off.
+    """
 
     def __init__(self, nodes: ClusterNodes, tell: TellEvent, file: Path) -> None:
         """`file` keeps each module's last result, also after the event log has dropped the event."""
@@ -164,4 +167,5 @@ def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
 
 
 def _said(states: Mapping[str, tuple[str, str]]) -> str:
-    return ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items()) or "no node"
+    said = ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items())
+    return said or "no node that has it answers"

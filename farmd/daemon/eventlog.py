@@ -75,7 +75,7 @@ class EventLog:
 
     @property
     def lost(self) -> bool:
-        """Whether events are in memory only, because the disk refuses them. Each call tries the disk again."""
+        """Whether events are in memory only: the disk is slow, or refuses them. After a refusal, tries again."""
         if self._lost:
             self._store()
         return self._lost or self._disk.is_behind

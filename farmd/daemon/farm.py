@@ -212,6 +212,7 @@ class LocalFarm:
 
         `there` and `view` are given if the files were edited on this server. Such an edit must not reset this node's
         connections, or leave a group unserved. It must not drop a live member, unless `newest` was accepted earlier.
+        `there` has the members that are not silent, and their connections.
         """
         check_change(self._config, newest.config)
         if there:

@@ -25,7 +25,7 @@ def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
 
 
 def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
-    """What a person should look at. A mirror that is not meant to run has no problems."""
+    """What a person should look at, beside `cover_problems`. Nothing if the mirror is not meant to run."""
     if not status["wanted"]:
         return
     name = f"mirror {status['name']}"

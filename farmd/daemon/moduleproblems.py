@@ -54,8 +54,8 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
     elif module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
         bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), state)
         text = f"module {name} has no clients on this node: {bad}"
-        is_only = module["state"] in (ModuleState.PRIM, ModuleState.ALONE) and module["readiness"] == Readiness.READY
-        severity = "error" if is_only and module["vips"] else "warning"
+        serves = module["state"] in (ModuleState.PRIM, ModuleState.ALONE) and module["readiness"] == Readiness.READY
+        severity = "error" if serves and module["vips"] else "warning"
         step = f"See `farmctl module show {name}`"
         if (module["state"], module["readiness"]) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:
             log = f"`journalctl -fu {module['services'][0]}`"

@@ -19,7 +19,6 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.durable import replace_file
 from farmd.base.errors import BadRequest, FarmError, NotPermitted, reason, writing
-from farmd.base.patience import PatientWriter
 from farmd.daemon.apirequest import Body
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.part import ApiPath, Part, TellEvent
@@ -54,7 +53,7 @@ class People(Part):
         self._guard = guard
         self._nodes = nodes
         self._tell = tell
-        self._tries, self._disk = LoginTries(), PatientWriter()
+        self._tries, self._saving = LoginTries(), asyncio.Lock()
         self._one_at_a_time = asyncio.Lock()
         try:
             self._guard.accounts = accounts.parse(self._file.read_text())
@@ -73,7 +72,7 @@ class People(Part):
             if others := self._nodes.others:
                 with suppress(FarmError, OSError):
                     answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
-                    self._keep(accounts.merged(self._guard.accounts, accounts.parse(answer.data["text"])))
+                    await self._keep(accounts.parse(answer.data["text"]))
             await asyncio.sleep(_COMPARE_S * random.uniform(0.5, 1.5))
 
     async def _log_in(self, request: Request) -> Mapping[str, Any]:
@@ -149,17 +148,18 @@ class People(Part):
         """Merge the list that another node sends after a change."""
         body = await Body.read(request, {"text"}, most_bytes=_MOST_BYTES)
         theirs = accounts.parse(body.value("text", str))
-        self._keep(accounts.merged(self._guard.accounts, theirs))
+        await self._keep(theirs)
         return Operation(accepted=True, text="the list of users is up to date")
 
     async def _spread(self, new: Accounts) -> None:
         """Save `new` and send it to the other nodes. A node that is away asks when it is back."""
-        self._keep(new)
+        await self._keep(new)
         await self._nodes.call_all("POST", "/v1/accounts", {"text": accounts.render(new)})
 
-    def _keep(self, new: Accounts) -> None:
-        if new == self._guard.accounts:
-            return
-        with writing(self._file, "Make room there"):
-            self._disk.do(lambda: replace_file(self._file, accounts.render(new).encode()))
-        self._guard.accounts = new
+    async def _keep(self, other: Accounts) -> None:
+        """Merge `other` into this node's list. The result counts only when it is on the disk."""
+        async with self._saving:
+            if (new := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:
+                with writing(self._file, "Make room there"):
+                    await asyncio.to_thread(replace_file, self._file, accounts.render(new).encode())
+                self._guard.accounts = new

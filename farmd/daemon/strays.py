@@ -20,7 +20,10 @@ class StraySweep:
         self._due_s = 0.0
 
     async def look(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
-        """While the application `is_forbidden` here, stop its services: now, then every `_LOOK_S`. Raises FarmError."""
+        """While the application `is_forbidden` here, stop its services: now, then every `_LOOK_S`. Raises FarmError.
+
+        Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.
+        """
         now_s = time.monotonic()
         if self._keeper.machine.runs or self._keeper.is_paused or not is_forbidden:
             self._due_s = now_s

@@ -8,7 +8,8 @@
 The core (`farmd.mirror.protocol.core`) decides and does no I/O. `Agent._step` takes one event out of the queue, asks
 the core, and carries out its commands: no two events are handled at once, and a command begins when the one before it
 has ended. The loop does not wait for long work (a resync, a claim, a checkpoint). Such work runs as a task, and puts an
-event into the queue when it ends. But the loop does wait for a write of the record, a mount, and a child's end.
+event into the queue when it ends. But the loop does wait for other commands, such as a write of the record, a mount, a
+child's end, and the sync of the copy at the start. For a snapshot it waits a limited time.
 
 If the peer is lost, all tasks for that connection end before the core hears of it. So no late result of the old
 connection is taken for a result of the next connection.

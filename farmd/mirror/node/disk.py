@@ -188,7 +188,7 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 
 def log_in_a_thread(form: str, *values: object) -> None:
-    """Write a warning from another thread.
+    """Have another thread write a warning. Call this in the event loop.
 
     The agent's standard error may be a file on the hanging disk. A loop that waited for it could not answer `status`.
     """

@@ -9,7 +9,7 @@ Nothing else may write to the target during a pass. The source may be in use: a 
 read again, and reported if it changes each time.
 
 A *repair* is a copying pass over the paths in `Options.only`, with changes frozen. The caller need not record the
-target as not consistent for it: the target gets only contents that the primary has acknowledged.
+target as not consistent for it: the target gets only contents whose writes have returned on the primary.
 """
 
 from __future__ import annotations
