@@ -194,7 +194,7 @@ void do_setattr(struct worker *worker)
 	const struct fuse_setattr_in *in = (const void *)worker->body;
 	struct inode *inode = inode_of(fs, worker->in->nodeid);
 	int kind = in->valid & FATTR_SIZE ? MIRROR_EVENT_WHOLE : MIRROR_EVENT_INODE;
-	// The new end decides whether the directory's event still covers the file: see dirty.c.
+	// The activity log's mark of a directory covers only small files, so dirty.c needs the new size.
 	uint64_t end = in->valid & FATTR_SIZE ? in->size : 0;
 
 	change_run(worker, &(struct change_plan){kind, inode, 0, end, set_attributes, (void *)in});

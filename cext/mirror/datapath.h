@@ -279,7 +279,7 @@ int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int
 int inode_from_path(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		    struct inode **out);
 // Subtracts `forgotten` from the inode's count of look-ups. Returns the new count.
-uint64_t inode_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten);
+uint64_t inode_subtract_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten);
 // Frees the inode if neither the kernel nor the data path uses it any more, then its parents likewise. stream_lock
 // held.
 void inode_retire(struct mirror *fs, struct inode *inode);

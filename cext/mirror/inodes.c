@@ -163,7 +163,7 @@ static void destroy(struct mirror *fs, struct inode *inode)
 	free(inode);
 }
 
-uint64_t inode_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten)
+uint64_t inode_subtract_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten)
 {
 	HOLD_LOCK(&fs->inodes_lock);
 	inode->lookups -= forgotten < inode->lookups ? forgotten : inode->lookups;
@@ -176,7 +176,7 @@ void inode_retire(struct mirror *fs, struct inode *inode)
 		struct inode *parent = inode->parent;
 
 		// Nobody can find the inode after this: look_up() holds stream_lock, too.
-		if (inode_lookups(fs, inode, 0))
+		if (inode_subtract_lookups(fs, inode, 0))
 			return;
 		stream_unbind(fs, inode);
 		tree_unname(fs, inode);

@@ -80,9 +80,9 @@ void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count)
 {
 	if (inode == fs->root)
 		return;
-	if (inode_lookups(fs, inode, 0) == count)
+	if (inode_subtract_lookups(fs, inode, 0) == count)
 		times_send(fs, inode); // while the inode certainly exists
 	HOLD_LOCK(&fs->stream_lock);
-	inode_lookups(fs, inode, count);
+	inode_subtract_lookups(fs, inode, count);
 	inode_retire(fs, inode);
 }

@@ -119,7 +119,7 @@ class PrimarySide:
             directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
-        journal.has_unsynced_data = False  # From now on the journal may say "everything" for other reasons, too.
+        journal.has_unsynced_data = False  # The data path has taken this over (`logs_unsynced`).
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:

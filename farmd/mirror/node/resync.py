@@ -189,7 +189,7 @@ class Resync:
             except LogWrong as error:
                 _log.warning("%s", error)
                 # The stream that `_from_log` announced was closed unused. Announce another, which is never opened: the
-                # target then expects the old one to end. Otherwise it takes that end for a failure of the comparison.
+                # target then expects the unused stream to end. Otherwise it takes that end for a failed comparison.
                 self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)

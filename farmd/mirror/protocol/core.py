@@ -283,7 +283,7 @@ class MirrorCore:
                 target.on_resigned(state, now_ns, message)
 
     def _on_failure(self, cause: str) -> None:
-        """A primary that cannot write steps down. A secondary disconnects, so that the primary goes on without it."""
+        """The node cannot go on in its role. A primary steps down; any other node disconnects its peer."""
         state = self._state
         if state.is_primary:
             claims.step_down(state, cause)

@@ -41,7 +41,10 @@ class Demote:
 
     handover: bool = False
     force: bool = False
-    """Do not wait for a disk that hangs. The copies are then as after a crash."""
+    """Do not wait for a disk that hangs. The copies are then as after a crash.
+
+    The agent also resigns although programs use the directory, and waits less for them (`FORCED_IDLE_WAIT_S`).
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,7 +100,7 @@ class PeerSync(StrEnum):
     """This node has sent `BecomeTarget`; the peer has not answered `TargetReady` yet."""
     COPYING = "copying"
     SENT = "sent"
-    """The peer has all data, but the arbiter has not granted this node's claim yet: see `source.finish_resync`."""
+    """The peer has all data, but a forced claim of this node is still open: see `source.finish_resync`."""
     CONFIRMING = "confirming"
     """This node has sent `Done` and acknowledges nothing without the peer, which has not answered `Consistent` yet."""
     SYNCED = "synced"
@@ -182,7 +182,7 @@ class MirrorState:
     resign_order: Demote | Stop | None = None
     """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS
-    """When the primary resigns, even if the arbiter's answer or the peer's `Consistent` is still missing."""
+    """From then on `resigning._resign` waits for no answer. It wakes nobody: each event and tick checks it."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0

@@ -118,7 +118,7 @@ class LogResync:
         """See `ResyncProgress`. The last round ignores the rate limit.
 
         So before the first round, "little" is at most what that limit allows in `_QUICK_S`.
-        Later rounds only send what programs write meanwhile. So small a limit could then keep the resync from ending.
+        Later rounds only send what programs write meanwhile. With that small limit the resync might never end.
         """
         rate = 0 if self.result.rounds else self._rate_bytes_s()
         few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES
