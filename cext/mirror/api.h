@@ -105,7 +105,7 @@ void mirror_free(struct mirror *fs);
 // each connection. This function and mirror_freeze wait for the changes under way, so the thread that confirms events
 // must not call them.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
-// Both end the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
+// Two ways out of the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
 // mirror_attach() and mirror_go_alone() fail with ESHUTDOWN.
 int mirror_go_alone(struct mirror *fs);

@@ -107,12 +107,12 @@ static ssize_t copy_and_send(struct mirror *fs, struct change *change, int from_
 // first file, another copy the second. 2. Each waits for the other.
 static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, int from_fd, int to_fd)
 {
-	pthread_rwlock_t *one = inode_stripe(fs, change->other), *other = inode_stripe(fs, change->inode);
+	pthread_rwlock_t *from_lock = inode_stripe(fs, change->other), *to_lock = inode_stripe(fs, change->inode);
 
-	HOLD_WRITE_LOCK(one < other ? one : other);
-	if (one == other)
+	HOLD_WRITE_LOCK(from_lock < to_lock ? from_lock : to_lock);
+	if (from_lock == to_lock)
 		return copy_and_send(fs, change, from_fd, to_fd);
-	HOLD_WRITE_LOCK(one < other ? other : one);
+	HOLD_WRITE_LOCK(from_lock < to_lock ? to_lock : from_lock);
 	return copy_and_send(fs, change, from_fd, to_fd);
 }
 

@@ -274,6 +274,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     where = _newest(copy)
     if is_new and (module.get("first_on") or copy["peer"]["connected"]):
         where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
+    then += ".\nIts own settings count again, and clients reach it at the VIP only by a rule in farm.toml"
     return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 

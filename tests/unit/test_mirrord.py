@@ -505,7 +505,7 @@ def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_wi
 def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
     folders = make(tmp_path / "keys", "db")
 
-    with pytest.raises(BadRequest, match=r"keys/node.pem: .*node-1, node-2: give that one"):
+    with pytest.raises(BadRequest, match=r"keys/node.pem: .*node-1, node-2: give the one for this node"):
         Keys(tmp_path / "keys").check(1)
     with pytest.raises(BadRequest, match="they are for mirror-node-2, and this is mirror-node-1"):
         Keys(folders[1]).check(1)

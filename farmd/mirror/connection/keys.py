@@ -121,7 +121,8 @@ def _unreadable(path: Path) -> str:
         text = path.read_text()
     except FileNotFoundError:
         inside = sorted(each.name for each in path.parent.glob("node-*/")) if path.parent.is_dir() else []
-        return f"there is no such file; the folder has {', '.join(inside)}: give that one" if inside else "no such file"
+        hint = f"there is no such file; the folder has {', '.join(inside)}: give the one for this node"
+        return hint if inside else "no such file"
     except PermissionError as error:
         return f"it cannot be read ({error.strerror}); under systemd farmd may read nothing below /root or /home"
     except (OSError, ValueError) as error:

@@ -37,7 +37,7 @@ _MAGIC = b"FARMMIR1"
 GREETING_S = 5.0
 """Connecting, the greeting and the TLS handshake may each take this many seconds."""
 _LONGEST_IDLE_S = 32767
-"""Linux refuses a longer time between two probes."""
+"""Linux refuses a longer time between two TCP keepalive probes (`_keep_alive`)."""
 _BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
 _log = logging.getLogger(__name__)
 

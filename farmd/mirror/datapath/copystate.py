@@ -41,7 +41,10 @@ _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old a
 
 
 def read_record(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if it is missing or damaged. The receiver can put anything in place of BEFORE."""
+    """The record in this file; None if it is missing or damaged.
+
+    Opens only a regular file: a hostile receiving process could put a link or a FIFO in the place of BEFORE.
+    """
     found = None
     with (
         UnlessGone(errno.EINVAL),

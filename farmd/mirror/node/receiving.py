@@ -132,12 +132,12 @@ class Receiving:
 
     def _receive_resync(self, order: Message, fds: list[int]) -> None:
         with os.fdopen(os.dup(fds[1]), "rb") as file:
-            bitmap = json.load(file)
+            differences = json.load(file)
         connection = socket.socket(fileno=os.dup(fds[0]))
-        self._resyncing.begin(lambda: self._run_resync(connection, bitmap, order))
+        self._resyncing.begin(lambda: self._run_resync(connection, differences, order))
         self._resync = connection
 
-    def _run_resync(self, connection: socket.socket, bitmap: Message, order: Message) -> Message:
+    def _run_resync(self, connection: socket.socket, differences: Message, order: Message) -> Message:
         passed = {"type": "passed", "token": order["token"]}
         try:
             with (
@@ -145,7 +145,7 @@ class Receiving:
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
                 on_first_change = partial(_empty, order.get("before", ""))
-                LogResyncTarget(order["root"], link, on_first_change, tuple(order["excluded"])).run(bitmap)
+                LogResyncTarget(order["root"], link, on_first_change, tuple(order["excluded"])).run(differences)
             return passed
         except (FarmError, OSError) as error:
             return passed | {"error": reason_and_file(error)}

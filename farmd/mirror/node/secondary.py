@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a node does as secondary: receives the primary's stream of changes and its resyncs, while the core allows it.
 
-Messages between the two agents, beside those of the core. The field `KIND` names the kind:
+Messages between the two agents, beside those of the core. The field `KIND` has the message's name:
 
     from the primary   announce   what the connection with this `token` is for: `kind`, and what that needs
                        names      `paths` that the comparison with this `token` looks at
@@ -257,7 +257,7 @@ class SecondarySide:
         order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
         order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
         order["name"] = ", ".join(map(str, self._config.paths))
-        # The first pass reads all of a doubted copy from the disk. Later passes may use the first pass's memo.
+        # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
         is_whole = changes and not message["only"]
         order["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
         if order["from_disk"]:
@@ -286,10 +286,10 @@ class SecondarySide:
             await self._end_replaced()
             # Search the copy before waiting for the child, which may still be starting. If the search began only after
             # that wait, the primary's TLS handshake could time out.
-            with os.fdopen(as_memory_file(await self._paths_that_differ())) as bitmap:
+            with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
                 child = await self._receiver(changes=True)
                 order = {"root": self._root} | self._common_arguments(message["token"])
-                await child.do("receive-resync", sock.fileno(), bitmap.fileno(), **order)
+                await child.do("receive-resync", sock.fileno(), differences.fileno(), **order)
 
         self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
 

@@ -58,7 +58,7 @@ def denied(state: MirrorState, register: Register) -> Refused:
 
 
 def restored(state: MirrorState) -> Refused:
-    """This node was restored from a snapshot, and the peer was not."""
+    """This node's disk was restored to an earlier moment, as from a virtual machine's snapshot. The peer's was not."""
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
     back = f"Only to go back to that moment, first run {GIVE_UP} on {peer}, then promote this node"

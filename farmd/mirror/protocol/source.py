@@ -123,7 +123,7 @@ def _is_first_resync(record: MirrorRecord) -> bool:
 
 
 def on_ready(state: MirrorState) -> None:
-    """The target has recorded that its copy is not to be trusted: begin to send."""
+    """The target has recorded that its copy is not consistent: begin to send."""
     if state.peer_sync is PeerSync.ASKED and state.session is not None:
         state.peer_sync = PeerSync.COPYING
         state.peer_due_ns = FAR_NS

@@ -249,7 +249,7 @@ class MirrorState:
 
     @property
     def why_half_synced(self) -> str:
-        """Why this copy is not to be trusted.
+        """Why this copy is half-synced.
 
         The record does not show whether a resync was interrupted or the copy was uncovered, so the text names both.
         """

@@ -73,9 +73,9 @@ class LogResyncTarget:
             Op.CONFIRM: self._confirm,
         }
 
-    def run(self, bitmap: Meta) -> None:
-        """Send `bitmap`, what this node's own log names, then apply frames until the primary ends. Raises PeerError."""
-        self._link.send(Op.BITMAP, bitmap)
+    def run(self, differences: Meta) -> None:
+        """Send `differences`, from this node's own log, then apply frames until the primary ends. Raises PeerError."""
+        self._link.send(Op.BITMAP, differences)
         self._link.flush()
         try:
             with beneath.file_systems(self._root) as self._file_systems:
