@@ -121,7 +121,7 @@ def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path)
 def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
     (files / "large").write_bytes(os.urandom(SIZE))
     backing, folder = place(disk, files)
-    with pytest.raises(Refused, match="larger image"):
+    with pytest.raises(Refused, match="image may also have to be larger"):
         pack(backing, SIZE, folder)
     assert lost(files, backing) == []
 
