@@ -100,10 +100,10 @@ class Filter:
 
     def configure(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
         """Let the filter use `config` now. Only call it while no engine serves by another configuration."""
-        self.stage(config, hash_key, interfaces)
+        table = self.stage(config, hash_key, interfaces)
         self.generations.publish(config_id(config, hash_key))
         # Update the inactive tables, too. If they have the same id, a new engine takes them for newer ones.
-        self.generations.update_interfaces(tables.encode(config, hash_key, choose(config, interfaces)))
+        self.generations.update_interfaces(table)
 
     def stage(
         self,
@@ -112,14 +112,16 @@ class Filter:
         interfaces: Sequence[InterfaceFacts],
         retired: Sequence[Address] = (),
         vips_at: bytes | None = None,
-    ) -> None:
+    ) -> bytes:
         """Write the tables of a configuration beside the active ones; `generations.publish` puts them in force.
 
         Only call it while no engine can publish the tables that were staged before.
-        For `retired` and `vips_at` see `tables.encode`.
+        For `retired` and `vips_at` see `tables.encode`. Returns the tables.
         """
-        self.generations.stage(tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at))
+        table = tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at)
+        self.generations.stage(table)
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
+        return table
 
     def follow(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
         """Filter as before where interfaces are new, have other MACs, or have lost the filter. Raises KernelError."""

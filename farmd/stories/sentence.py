@@ -139,7 +139,7 @@ def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> Stor
     since_ms = silent_since(draft, moments)
     cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
     text = f"{draft.module} on {request.node} was {_ORDERED[SWAP]}, because {cause}."
-    shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
+    shares = _shares(draft, moments)
     served = next((one for one in shares if one.at_ms > request.at_ms and one.data.get("serves")), None)
     if served is None:
         return StoryText(cause, text)
@@ -147,9 +147,14 @@ def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> Stor
     return StoryText(cause, f"{text} Clients waited {outage(waited_ms, is_longer=since_ms is None)}.", waited_ms)
 
 
+def _shares(draft: Draft, moments: Sequence[Moment]) -> list[Moment]:
+    """The events at which a node began or ceased to serve the draft's module."""
+    return [one for one in moments if (one.kind, one.module) == ("module.share", draft.module)]
+
+
 def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
     """How long nobody served the module's clients while it went to its other node."""
-    shares = [one for one in moments if (one.kind, one.module) == ("module.share", draft.module)]
+    shares = _shares(draft, moments)
     left_ms = next((one.at_ms for one in shares if one.node in draft.nodes and one.at_ms >= draft.began_ms), None)
     if left_ms is None:
         return None
@@ -234,7 +239,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
     """When each server was switched on; only servers switched on after the module was last known to be served."""
-    shares = (one for one in moments if (one.kind, one.module) == ("module.share", draft.module))
+    shares = _shares(draft, moments)
     left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
     return {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
 

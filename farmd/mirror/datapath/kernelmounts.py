@@ -139,10 +139,17 @@ def _bind(source: Path, directory: Path, flags: int) -> None:
 
     Other mount namespaces copy it when it is attached, and a later remount would not reach their copies.
     """
+    with _detached(source, flags) as fd:
+        _attach(fd, directory)
+
+
+@contextmanager
+def _detached(source: Path, flags: int) -> Iterator[int]:
+    """A new mount of `source` that has `flags`, and is mounted nowhere. Raises OSError."""
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", flags, 0, 0, 0)
         libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
-        _attach(fd, directory)
+        yield fd
 
 
 @contextmanager
@@ -152,9 +159,7 @@ def without_links(directory: Path) -> Iterator[Path]:
     A user's process may still have a folder of a covered copy open. That process could put a link in the place of a
     folder while root copies files into that folder.
     """
-    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(directory), _CLONE | os.O_CLOEXEC)):
-        attributes = struct.pack("=4Q", _NO_LINKS, 0, 0, 0)
-        libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
+    with _detached(directory, _NO_LINKS) as fd:
         yield Path(through_for_others(fd))
 
 
