@@ -77,8 +77,8 @@ struct mirror_stats {
 	uint64_t lag_frames; // the same in frames
 	uint64_t waiting;    // operations that wait for the peer
 	uint64_t stalls;     // how often changes waited long for the peer
-	uint64_t write_us;   // moving averages: how long changes, and syncs, took until they were answered
-	uint64_t sync_us;
+	// How many changes and syncs were answered since the mount, and how long they took together.
+	uint64_t changes_answered, changes_ns, syncs_answered, syncs_ns;
 };
 
 struct mirror;

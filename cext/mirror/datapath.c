@@ -319,8 +319,10 @@ void mirror_read_stats(struct mirror *fs, struct mirror_stats *stats)
 	stats->state = fs->state;
 	stats->lag_bytes = fs->lag_bytes;
 	stats->lag_frames = fs->lag_frames;
-	stats->write_us = atomic_load(&fs->write_ns) / 1000;
-	stats->sync_us = atomic_load(&fs->sync_ns) / 1000;
+	stats->changes_answered = atomic_load(&fs->changes_answered);
+	stats->changes_ns = atomic_load(&fs->changes_ns);
+	stats->syncs_answered = atomic_load(&fs->syncs_answered);
+	stats->syncs_ns = atomic_load(&fs->syncs_ns);
 }
 
 int mirror_stop(struct mirror *fs, int force)

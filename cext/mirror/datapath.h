@@ -166,9 +166,10 @@ struct mirror {
 	struct transport transport;
 	char ack_bytes[256 * sizeof(struct ack)];
 	size_t ack_have;
-	_Atomic uint64_t write_ns, sync_ns; // moving averages; they order nothing
-	_Atomic uint64_t disk_reported_ns;  // when an event last said that this node's disk fails; orders nothing
-	uint64_t stream_id;		    // a random number, new for each stream
+	_Atomic uint64_t changes_answered, changes_ns, syncs_answered, syncs_ns; // for the stats; they order nothing
+
+	_Atomic uint64_t disk_reported_ns; // when an event last said that this node's disk fails; orders nothing
+	uint64_t stream_id;		   // a random number, new for each stream
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// the last frame that was sent
 	uint64_t lag_bytes, lag_frames; // sent, and not applied yet

@@ -36,15 +36,6 @@ struct op *op_new(struct worker *worker)
 	return op;
 }
 
-// A moving average: each new value has a weight of 1/16. If two threads update it at once, one value may be lost, which
-// hardly changes the average.
-static void average(_Atomic uint64_t *of, uint64_t ns)
-{
-	uint64_t old = atomic_load_explicit(of, memory_order_relaxed);
-
-	atomic_store_explicit(of, old ? old - old / 16 + ns / 16 : ns, memory_order_relaxed);
-}
-
 void op_done(struct mirror *fs, struct op *op, int error)
 {
 	int none = 0;
@@ -53,7 +44,8 @@ void op_done(struct mirror *fs, struct op *op, int error)
 		atomic_compare_exchange_strong(&op->error, &none, error);
 	if (atomic_fetch_sub(&op->waits, 1) != 1)
 		return;
-	average(op->sync ? &fs->sync_ns : &fs->write_ns, steady_ns() - op->started_ns);
+	atomic_fetch_add(op->sync ? &fs->syncs_ns : &fs->changes_ns, steady_ns() - op->started_ns);
+	atomic_fetch_add(op->sync ? &fs->syncs_answered : &fs->changes_answered, 1);
 	if ((answer(op->device, op->unique, op->error, op->reply, op->size) || op->error) && op->entry)
 		inode_forget(fs, op->entry, 1);
 	free(op);

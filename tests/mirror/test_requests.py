@@ -273,7 +273,7 @@ def test_without_waiting_the_lag_is_shown_and_bounded() -> None:
 
         after = pair.primary.do("stats")["stats"]
         assert after["lag_bytes"] == 0
-        assert after["write_us"] > 0
+        assert after["changes_ns"] > after["changes_answered"] >= 64
         assert differences(pair.backing, pair.copy) == []
 
 

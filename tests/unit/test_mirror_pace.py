@@ -119,6 +119,15 @@ def test_a_queue_that_empties_slowly_costs_one_fall() -> None:
     assert controller.rate_bytes_s > START_BYTES_S / 4
 
 
+def test_a_disk_that_hiccups_by_itself_every_few_seconds_does_not_hold_a_resync_up() -> None:
+    server, rates = Server(Controller.start(Pace(), 1e6, None)), []
+    for _ in range(20):
+        server.controller = server.controller.sampled(20e6, None)
+        rates += server.run(15)
+
+    assert sum(rates) / len(rates) > server.full_bytes_s / 3
+
+
 def test_a_moment_at_the_floor_teaches_nothing() -> None:
     """What was queued at a higher rate must not be taken for usual."""
     controller = Controller.start(Pace(), 1e6, None)

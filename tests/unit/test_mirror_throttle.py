@@ -35,11 +35,13 @@ class Work:
 
 @dataclass
 class Node:
-    """A data path that says what writes take; each look sees a little more, so that somebody writes."""
+    """A data path that says what writes take. While somebody `writes`, each look sees ten more."""
 
     work: Work = field(default_factory=Work)
     write_us: int = 1000
     looks: int = 0
+    changes: int = 0
+    changes_ns: int = 0
     writes: bool = True
     goal: int = 0
     reached: asyncio.Event = field(default_factory=asyncio.Event)
@@ -48,7 +50,10 @@ class Node:
         self.looks += 1
         if self.looks >= self.goal:
             self.reached.set()
-        return {"write_us": self.write_us + (self.looks % 2 if self.writes else 0), "sync_us": 0}
+        if self.writes:
+            self.changes += 10
+            self.changes_ns += 10 * 1000 * self.write_us
+        return {"changes_answered": self.changes, "changes_ns": self.changes_ns, "syncs_answered": 0, "syncs_ns": 0}
 
 
 def _config(slowdown: float = 2.0) -> MirrorConfig:

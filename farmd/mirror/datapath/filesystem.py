@@ -123,8 +123,10 @@ class Stats:
     lag_frames: int
     waiting: int
     stalls: int
-    write_us: int
-    sync_us: int
+    changes_answered: int
+    changes_ns: int
+    syncs_answered: int
+    syncs_ns: int
 
 
 SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"

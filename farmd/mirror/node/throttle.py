@@ -17,7 +17,7 @@ from farmd.mirror.resync.pace import Controller, Pace
 
 TICK_S = 0.25
 IDLE_S = 1.0
-_KINDS = ("write_us", "sync_us")
+_KINDS = ("changes", "syncs")
 
 
 class Throttle:
@@ -25,7 +25,7 @@ class Throttle:
 
     def __init__(self, config: MirrorConfig, stats: Callable[[], Awaitable[Message]], resync: Resync) -> None:
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
-        self._before: dict[str, float] = {}
+        self._before: Message = {}
         self._usual: dict[str, float | None] = {}
         """The latencies of the last second before the resync; None for a kind of operation that did not occur in it."""
         self._controller: Controller | None = None
@@ -44,7 +44,7 @@ class Throttle:
 
     async def _adjust(self, now: dict[str, float | None]) -> None:
         if not self._resync.may_be_throttled:
-            self._usual, self._controller = now or self._usual, None
+            self._usual, self._controller = now, None
             return
         if self._controller is None:
             usual = [self._usual.get(kind) for kind in _KINDS]
@@ -54,11 +54,10 @@ class Throttle:
         await self._resync.pace(self._controller.limit_bytes_s)
 
     def _new_latencies(self, stats: Message) -> dict[str, float | None]:
-        """Average nanoseconds of writes and syncs; None for a kind that seems not to have occurred.
-
-        A kind seems not to have occurred if its average, in whole microseconds, is 0 or has not changed. A steady load
-        can repeat its average by chance. The rate then rises for one tick too many.
-        """
-        fresh = {kind: stats[kind] * 1000.0 for kind in _KINDS if kind in stats}
-        before, self._before = self._before, fresh
-        return {kind: ns if ns and ns != before.get(kind) else None for kind, ns in fresh.items()}
+        """Average nanoseconds of changes and of syncs since the last call; None for a kind that has not occurred."""
+        before, self._before = self._before, stats
+        latencies: dict[str, float | None] = {}
+        for kind in _KINDS:
+            count, ns = (stats.get(key, 0) - before.get(key, 0) for key in (f"{kind}_answered", f"{kind}_ns"))
+            latencies[kind] = ns / count if count > 0 and ns > 0 else None  # A new mount counts from 0 again.
+        return latencies

@@ -2,10 +2,11 @@
 """Sets the rate of a resync, so that applications hardly notice it.
 
 A few times a second the controller is told how long changes and syncs of applications take, and answers with a rate.
-While they take at most `slowdown` times as long as without a resync, the rate rises by a tenth; it doubles if no
-application writes. Otherwise the rate falls: the slower the applications are, the further it falls. The controller
-then skips a sample, because data queued at the old rate still delays applications. The rate stays between floor and
-ceiling, so a resync never stands still. It may still not end if applications write faster than it sends.
+While they take at most `slowdown` times as long as without a resync, the rate rises: by a tenth near that limit, by
+half far below it. It doubles if no application writes. Otherwise the rate falls: the slower the applications are, the
+further it falls. The controller then skips a sample, because data queued at the old rate still delays applications. The
+rate stays between floor and ceiling, so a resync never stands still. It may still not end if applications write faster
+than it sends.
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
 the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
@@ -18,8 +19,10 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-RISE, RISE_IDLE = 1.1, 2.0
-"""Factors for the rate: while applications are fast enough, and while nobody writes."""
+RISE, RISE_FAR_BELOW, RISE_IDLE = 1.1, 1.5, 2.0
+"""Factors for the rate: while applications are just fast enough, far below their limit, and while nobody writes."""
+FAR_BELOW = 0.3
+"""Applications are far below their limit if they have less than this part of the delay that they may have."""
 LEAST_FALL, MOST_FALL = 0.7, 0.125
 """Factors for the rate while applications are too slow: for its smallest fall, and for its largest."""
 START_BYTES_S = 64 << 20
@@ -121,7 +124,9 @@ class Controller:
             rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without this work"
             changes, syncs, to_ignore = replace(changes, now_ns=None), replace(syncs, now_ns=None), IGNORED_SAMPLES
         else:
-            rate, why = self.rate_bytes_s * RISE, "writes are hardly slower than without this work"
+            # Each hiccup of a disk lowers the rate. Rising by tenths, it would need five seconds to recover from one.
+            rise = RISE_FAR_BELOW if times - 1 < FAR_BELOW * (self.pace.slowdown - 1) else RISE
+            rate, why = self.rate_bytes_s * rise, "writes are hardly slower than without this work"
         rate = _within(self.pace, rate)
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
         return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)
