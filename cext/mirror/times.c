@@ -80,8 +80,8 @@ void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count)
 {
 	if (inode == fs->root)
 		return;
-	if (inode_subtract_lookups(fs, inode, 0) == count)
-		times_send(fs, inode); // while the inode certainly exists
+	if (inode_subtract_lookups(fs, inode, 0) == count) // Subtracting 0 only reads the count.
+		times_send(fs, inode);			   // while the inode certainly exists
 	HOLD_LOCK(&fs->stream_lock);
 	inode_subtract_lookups(fs, inode, count);
 	inode_retire(fs, inode);

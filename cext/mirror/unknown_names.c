@@ -53,8 +53,9 @@ int mirror_look_up(struct mirror *fs, const char *path)
 	struct stat st;
 	int error = rest ? 0 : -ENOMEM;
 
-	// Between two changes, because the kernel locks no directory for this look-up. Else: 1. This opens `b`. 2. A
-	// program renames `c` to `b`. 3. The old file gets the name `b`, and its writes go to the peer's new `b`.
+	// No change may run meanwhile: the kernel locks no directory for this look-up. Else: 1. This function opens
+	// `b`. 2. A program renames `c` to `b`. 3. The old file gets the name `b`, and its writes go to the peer's new
+	// `b`.
 	HOLD_WRITE_LOCK(&fs->changes_lock);
 	for (char *name = rest ? strtok_r(rest, "/", &save) : NULL; name && !error; name = strtok_r(NULL, "/", &save)) {
 		error = names_look_up(fs, at, name, &st, &next);

@@ -69,7 +69,7 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     keys = ""
     if config.keys:
         place = _others_keys(config, config.keys)
-        keys = f" (its keys are in {place} there; they are node-{config.other} of `farmctl mirror keygen`)"
+        keys = f" (first copy the folder node-{config.other}, which `farmctl mirror keygen` made, to {place} there)"
     return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\nThen, {where}"
 
 
@@ -99,7 +99,8 @@ def _work(data: dict[str, Any]) -> list[str]:
     """Lines about changes to send, the running or last resync, and trouble."""
     lines = []
     if data["dirty"]:
-        marked, files = in_bytes(data["dirty"]["bytes"]), counted(data["dirty"]["files"], "file")
+        marked = in_bytes(data["dirty"]["bytes"])
+        files = counted(data["dirty"]["files"], "file or folder", "files or folders")
         if data["dirty"]["more"]:
             lines.append(f"  to send     at least {marked} in {files}; the resync will compare everything")
         else:
@@ -142,7 +143,7 @@ def findings(what: str, result: dict[str, Any]) -> str:
     compared = f"{counted(counters['files_seen'], 'name')} compared"
     if what == "verify":
         verdict = "both copies are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
-        lines.append(f"{compared}: {verdict}" + (", and were made equal" if _mended(result) else ""))
+        lines.append(f"{compared}: {verdict}" + ("; now made equal" if _mended(result) else ""))
     else:
         differ = counted(counters["files_differing"], "name differs", "names differ")
         moved = f"{differ}, {in_bytes(counters['bytes_differing'])} would be sent"

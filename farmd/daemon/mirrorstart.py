@@ -49,7 +49,7 @@ class MirrorStarter:
             # Create the mirror before `clear` stops the application: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
             await self._checkpoint.write()
-            await self._keeper.clear()
+            await self._keeper.stop_strays()
             await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
             reason = self._reason(error)

@@ -29,4 +29,4 @@ class StraySweep:
             self._due_s = now_s
         elif at_once or now_s >= self._due_s:
             self._due_s = now_s + _LOOK_S
-            await self._keeper.clear(but)
+            await self._keeper.stop_strays(but)

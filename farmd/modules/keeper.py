@@ -248,7 +248,7 @@ class ModuleKeeper:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
         return self._application.last_will() + self._file.unsettle_command if self.machine.runs else ""
 
-    async def clear(self, but: Set[str] = frozenset()) -> None:
+    async def stop_strays(self, but: Set[str] = frozenset()) -> None:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
         for unit in await self._application.end_services(one for one in self.config.services if one not in but):
             self._outside.tell("module.stray", f"had to stop {unit}: it runs on one server at a time, by farmd's order")

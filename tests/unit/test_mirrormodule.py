@@ -114,7 +114,7 @@ def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> Non
 def module_with(
     mirrors: AsyncMock, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
 ) -> MirrorModule:
-    keeper.clear = AsyncMock()
+    keeper.stop_strays = AsyncMock()
     keeper.config.name, keeper.config.pair.nodes = "heavy", ("node1", "node2")
     return MirrorModule(farms.config(), keeper, MagicMock(), engine, mirrors, nodes or AsyncMock(), MagicMock(), None)
 
@@ -365,7 +365,7 @@ def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role:
     for _ in range(3):
         asyncio.run(module._tend_mirror())
 
-    assert keeper.clear.await_count == looks
+    assert keeper.stop_strays.await_count == looks
 
 
 def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:

@@ -91,7 +91,7 @@ class Job:
             is_paused=False,
             serving=False,
             allow=lambda allowed, at_once: self.machine.allow(allowed, at_once=at_once),
-            clear=self._clear,
+            stop_strays=self._stop_strays,
             note_standby=lambda: None,
             last_will=lambda: "end it" if self.machine.runs else "",
         )
@@ -107,7 +107,7 @@ class Job:
         else:
             self.hinders = arguments["there"]
 
-    async def _clear(self, but: object) -> None:
+    async def _stop_strays(self, but: object) -> None:
         self.cleared += 1
 
     def look(self) -> set[NodeId]:

@@ -142,7 +142,7 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
     """The NAME extent of each of these paths at which there is something. Raises OSError."""
     for path in paths:
         folder, name = os.path.split(path)
-        with beneath.UnlessGone(*_ELSEWHERE), handles.scoped(beneath.open_below(root, folder, os.O_PATH)) as fd:
+        with beneath.SuppressGone(*_ELSEWHERE), handles.scoped(beneath.open_below(root, folder, os.O_PATH)) as fd:
             os.stat(name, dir_fd=fd, follow_symlinks=False)
             yield extent_of_name(beneath.handle_of(fd, beneath.part_of(root, folder)), name)
 
@@ -165,7 +165,7 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
         for parent, name in (last_seen[each] for each in files & last_seen.keys() if _stat(root, each) is None):
             folders.add(parent)
             with (
-                beneath.UnlessGone(errno.ESTALE),
+                beneath.SuppressGone(errno.ESTALE),
                 handles.scoped(beneath.open_by_handle(root, parent, os.O_PATH)) as fd,
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
@@ -178,7 +178,7 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
 
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
     """None if the inode is gone. The kernel says the same if the disk cannot read it: see `hides_unreadable`."""
-    with beneath.UnlessGone(errno.ESTALE):
+    with beneath.SuppressGone(errno.ESTALE):
         return beneath.open_by_handle(root, handle, flags)
     return None
 

@@ -37,7 +37,7 @@ DISK_ERRORS = (errno.EIO, errno.EUCLEAN, errno.EBADMSG)
 """The disk cannot read something, or the file system finds it damaged."""
 
 
-class UnlessGone:
+class SuppressGone:
     """Like `contextlib.suppress`, for an OSError whose number is in GONE or in `also`."""
 
     def __init__(self, *also: int) -> None:
@@ -53,7 +53,7 @@ class UnlessGone:
 
 def opened(root: int, path: bytes, flags: int, *, also: tuple[int, ...] = ()) -> OpenFd[int | None]:
     """`open_below` for a `with` statement. Gives None if opening fails with an error number in GONE or in `also`."""
-    with UnlessGone(*also):
+    with SuppressGone(*also):
         return OpenFd(open_below(root, path, flags))
     return OpenFd(None)
 
@@ -154,7 +154,7 @@ def open_regular(folder: int, name: bytes, flags: int) -> int:
 
 def remove_tree(path: Path) -> None:
     """`remove_at` for a path. Raises OSError, but not if nothing is there."""
-    with UnlessGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
+    with SuppressGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
         remove_at(folder, os.fsencode(path.name))
 
 
@@ -163,7 +163,7 @@ def remove_private(path: Path, inside: str) -> None:
 
     Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
     """
-    with UnlessGone(), scoped(open_folder(path.parent)) as above:
+    with SuppressGone(), scoped(open_folder(path.parent)) as above:
         if _unlinked(above, name := os.fsencode(path.name)):
             return
         with scoped(open_below(above, name, os.O_RDONLY | os.O_DIRECTORY)) as folder:

@@ -11,7 +11,7 @@ from pathlib import Path
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
 from farmd.config.mirrorfile import Directory, MirrorConfig
-from farmd.mirror.datapath.beneath import UnlessGone, open_regular
+from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
 
@@ -47,7 +47,7 @@ def read_record(path: Path) -> MirrorRecord | None:
     """
     found = None
     with (
-        UnlessGone(errno.EINVAL),
+        SuppressGone(errno.EINVAL),
         suppress(RecordDamaged),
         scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
         scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A warning about a node's copy that must outlast a restart, even if the disk is full when the node learns of it.
+"""A *flag* is a warning about a node's copy. It must outlast a restart, even if the disk is full when it is set.
 
 The agent makes each flag file at its start, one block long. After that the file is only overwritten, which needs
 neither a new inode nor a new block. Exactly one content means that the flag is clear. So a flag counts as set if its
@@ -18,7 +18,7 @@ from pathlib import Path
 from farmd.base.durable import write_all
 from farmd.base.handles import scoped
 from farmd.base.slots import reserve
-from farmd.mirror.datapath.beneath import UnlessGone, open_regular
+from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")
@@ -73,7 +73,7 @@ class FlagFile:
         return b""
 
     def _write(self, content: bytes) -> None:
-        with UnlessGone(errno.EINVAL), self._open(os.O_WRONLY) as fd:
+        with SuppressGone(errno.EINVAL), self._open(os.O_WRONLY) as fd:
             if os.fstat(fd).st_size == _FILE_BYTES:
                 write_all(fd, content, 0)
                 os.fdatasync(fd)

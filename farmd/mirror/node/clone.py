@@ -25,7 +25,7 @@ from farmd.base.errors import Refused
 from farmd.base.handles import OpenFd, scoped
 from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.activitylog.ranges import layout
-from farmd.mirror.datapath.beneath import UnlessGone, open_below, open_regular, remove_tree
+from farmd.mirror.datapath.beneath import SuppressGone, open_below, open_regular, remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.snapshot import FICLONE, can_share
 from farmd.mirror.resync import attributes
@@ -76,9 +76,9 @@ class DirectoryClone:
         yield "", self._source.stat()
         while folders:
             folder = folders.pop()
-            with UnlessGone(errno.EXDEV), self._folder(folder) as fd:
+            with SuppressGone(errno.EXDEV), self._folder(folder) as fd:
                 for name in os.listdir(fd):
-                    with UnlessGone():
+                    with SuppressGone():
                         path, about = os.path.join(folder, name), os.lstat(name, dir_fd=fd)
                         yield path, about
                         if stat.S_ISDIR(about.st_mode):
@@ -95,7 +95,7 @@ class DirectoryClone:
         None: the name is gone, has changed its type, or is neither of these, such as a pipe.
         """
         above, name = os.path.split(os.fsencode(path))
-        with UnlessGone(errno.EINVAL, errno.EXDEV), self._folder(os.fsdecode(above)) as folder:
+        with SuppressGone(errno.EINVAL, errno.EXDEV), self._folder(os.fsdecode(above)) as folder:
             if stat.S_ISLNK(about.st_mode):
                 return os.readlink(name, dir_fd=folder)
             return scoped(open_regular(folder, name, os.O_RDONLY))
@@ -123,7 +123,7 @@ class DirectoryClone:
         """Copy the modification time and the extended attributes, if the clone's file system supports those."""
         above, name = os.path.split(path)
         with (
-            UnlessGone(errno.EXDEV, errno.EOPNOTSUPP),
+            SuppressGone(errno.EXDEV, errno.EOPNOTSUPP),
             self._folder(above) as folder,
             scoped(os.open(name or ".", os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)) as old,
         ):

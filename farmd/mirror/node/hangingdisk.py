@@ -2,8 +2,8 @@
 """Notices that a primary's disk hangs. Such a disk reports no error, so both nodes still say "in sync".
 
 The agent only looks at the data path's threads in /proc, so no write becomes slower. The status shows a hanging disk
-soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or its
-path may be failing over.
+soon. The core hands over much later, because a disk may answer again: it may only be frozen for a snapshot, or
+multipath may be switching to another route to it.
 
 A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills the
 data path, and does not wait. The disk counts as hanging until that process is gone: its last system calls may still
@@ -48,7 +48,7 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
     limit_s = HANG_PEER_TIMEOUTS * timeout_s
     while True:
         await asyncio.sleep(1)
-        if primary.has_leftover:
+        if primary.has_unreaped_data_path:
             continue
         waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
         stuck, hung = waits.stuck(limit_s), bool(agent.hanging_disk)

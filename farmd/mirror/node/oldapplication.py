@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a primary whether the application of its module may still run on the other server.
 
-Without this warning: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node 1 is
-resynced and gets the module back. That application then writes into the new files, from what it remembers of the old
-data.
+If the primary did not know: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node
+1 is resynced and gets the module back. That application then writes into the new files, from what it remembers of the
+old data.
 
 Only mirrors of a module use this. For other mirrors `might_run` stays true, and has no effect.
 """

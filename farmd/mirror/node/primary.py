@@ -91,7 +91,7 @@ class PrimarySide:
         return self._mounted
 
     @property
-    def has_leftover(self) -> bool:
+    def has_unreaped_data_path(self) -> bool:
         """Whether a killed data path still waits for a disk. It may then change the copy and the journal once more."""
         return self._abandoned is not None and not self._abandoned.is_reaped
 
@@ -317,7 +317,7 @@ class PrimarySide:
             self._journal.set_must_compare_all()
             await self._data_path().do("log", everything=True)
             self._journal.clear_must_compare_all()
-        elif self.has_leftover:
+        elif self.has_unreaped_data_path:
             self._journal.set_must_compare_all()
         else:
             self._journal.mark_everything()

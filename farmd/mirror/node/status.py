@@ -177,7 +177,7 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
         return agent.trouble or agent.peer.trouble
-    step = "; promote the other node; or mend the cause, and promote this node"
+    step = "; either promote the other node, or mend the cause and promote this node"
     if not connected:
         step = f"; see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
     elif _peer_may_serve(agent) or agent.core.status().split_brain:
@@ -242,7 +242,7 @@ def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
     """
     peer, config = f"node {agent.config.other}", agent.config
     if agent.core.phase is not MirrorPhase.PRIMARY:
-        return "This node serves no more, and can follow a primary or be promoted when that disk answers"
+        return "This node serves no more. When that disk answers, this node can become secondary, or be promoted"
     if in_sync and agent.failover.is_peer_copy_unwritable:
         return f"Mend this disk, or that of {peer}"
     if in_sync:

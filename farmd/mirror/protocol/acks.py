@@ -17,7 +17,8 @@ class AckMode(StrEnum):
     STRICT = "strict"
     """A write or rename returns when the peer has applied it and all before it; an fsync when both disks have them."""
     BARRIER = "barrier"
-    """A write returns when it is queued for the peer; a rename when the peer has it; an fsync when both disks do."""
+    """A write returns when it is queued for the peer, unless the peer is too far behind. A rename returns when the peer
+    has it; an fsync when both disks do."""
     ASYNC = "async"
     """Nothing waits, unless the peer is too far behind. A failover may lose what the peer had not received."""
 

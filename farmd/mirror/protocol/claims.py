@@ -232,10 +232,10 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     state.out += [StopReceiving(), MarkUnsyncedData()]
     # A forced claim may skip generations that the activity log does not cover. So the node drops its bases (rule 9 in
     # `core`), and the next resync compares everything.
-    skipped = {"bases": frozenset[Generation]()} if claim.forced else {}
-    state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **skipped)
+    bases = {"bases": frozenset[Generation]()} if claim.forced else {}
+    state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **bases)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
-    state.tally_goal = None  # It belongs to an earlier mount. The new mount numbers its DisksSynced from 1.
+    state.tally_goal = None  # The goal belongs to an earlier mount. The new mount numbers its DisksSynced from 1.
     state.earlier_hello, state.is_touched = None, False
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())

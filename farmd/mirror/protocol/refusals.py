@@ -61,7 +61,7 @@ def restored(state: MirrorState) -> Refused:
     """This node's disk was restored to an earlier moment, as from a virtual machine's snapshot. The peer's was not."""
     peer, theirs = state.peer_name, state.peer_hello
     step = f"Promote {peer} instead"
-    back = f"Only to go back to that moment, first run {GIVE_UP} on {peer}, then promote this node"
+    back = f"Only if you want to go back to that moment, first run {GIVE_UP} on {peer}, then promote this node"
     if theirs is None:
         step, back = f"Start {peer}, and promote it", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
@@ -86,7 +86,7 @@ def out_of_touch(state: MirrorState) -> Refused:
             f"{peer} was set up anew, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this node's files",
+            f"promote {peer} with `--accept first`: that deletes this node's files. To keep them, promote this node",
             Accept.STALE.word,
         )
     return Refused(

@@ -107,7 +107,7 @@ def _why(state: MirrorState) -> str:
         return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs"
     if state.session is None:
         return (
-            f"not known: {peer} is not connected; this copy is consistent, but may be old. Start {peer}, unless it "
+            f"{peer} is not connected; this copy is consistent, but may be old. Start {peer}, unless it "
             "runs. Only if it is down and stays down, promote this node"
         )
     if state.peer_hello is not None and state.peer_hello.primary:
@@ -134,7 +134,7 @@ def _why_half_synced(state: MirrorState) -> str:
     if not theirs.consistent and state.newer_peer:
         return f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too"
     if not theirs.consistent:
-        kept = " (its status says whether it has kept an earlier one)" * (theirs.generation != BLANK)
+        kept = " (its status says whether it has a consistent snapshot)" * (theirs.generation != BLANK)
         return (
             f"{why}; {peer} has no consistent copy either{kept}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"

@@ -13,7 +13,7 @@ import stat
 from typing import Any
 
 from farmd.base import handles
-from farmd.mirror.datapath.beneath import UnlessGone
+from farmd.mirror.datapath.beneath import SuppressGone
 from farmd.mirror.datapath.native import checked, library
 
 Attributes = dict[str, Any]
@@ -61,7 +61,7 @@ def _extended(fd: int) -> dict[str, str]:
     found = {}
     for name in names:
         if not name.startswith(_XFS_ACL):
-            with UnlessGone(errno.ENODATA):  # A program has just removed it.
+            with SuppressGone(errno.ENODATA):  # A program has just removed it.
                 found[os.fsencode(name).hex()] = os.getxattr(path, name).hex()
     return found
 

@@ -111,7 +111,7 @@ class LogResyncTarget:
 
     def _expect_folder_of(self, path: bytes) -> bool:
         """Whether the directory of `path` is there. If not, it is noted as missing."""
-        with beneath.UnlessGone():
+        with beneath.SuppressGone():
             self._parent(path)
             return True
         self._note_missing(os.path.dirname(path).hex())
@@ -229,7 +229,7 @@ class LogResyncTarget:
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
             raise ValueError("a range that no file has")
-        with beneath.UnlessGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
+        with beneath.SuppressGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
                 self._begin_change()
                 punch(fd, offset, length)
@@ -295,7 +295,7 @@ class LogResyncTarget:
             self._folder = None
 
     def _stat(self, path: bytes) -> os.stat_result | None:
-        with beneath.UnlessGone():
+        with beneath.SuppressGone():
             if not path:
                 return os.fstat(self._root)
             return os.stat(_name(path), dir_fd=self._parent(path), follow_symlinks=False)
@@ -322,7 +322,7 @@ class LogResyncTarget:
         Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
         """
         path, names = self._path(meta["p"]), meta["n"]
-        with beneath.UnlessGone():
+        with beneath.SuppressGone():
             if meta["whole"]:
                 return self._open_or_make(path, names)
             st = self._stat(path)
