@@ -127,12 +127,14 @@ class Rivals:
 
     async def _ask(self) -> None:
         await asyncio.sleep(_HEAR_S)  # Lets the host's keeper look at the interfaces first.
+        peers = peer_macs(self.config)
         while self.config.filters:
             config, ask_at_s = self.config, monotonic() + _RIVALS_S
             with suppress(FarmError):
                 answers = await asyncio.to_thread(claims.rivals, config, self._links)
-                peers = peer_macs(config)
-                await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - peers})
+                # A peer's filter answers with its former MAC address until that peer's farmd has seen the new one.
+                former, peers = peers, peer_macs(config)
+                await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - peers - former})
             await asyncio.sleep(ask_at_s - monotonic())
             if self.config.filters:
                 with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.

@@ -120,6 +120,27 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
     assert [call.args for call in engine.ask.mock_calls] == [("announce",)] * answers
 
 
+def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monkeypatch: pytest.MonkeyPatch) -> None:
+    peers, named = {b"former"}, []
+    engine = MagicMock(report=AsyncMock())
+    watch = rivals.Rivals(replace(farms.config(), delivery=Delivery.DIRECTED), [], engine, MagicMock())
+
+    def ask(*_: object) -> dict[Address, set[bytes]]:
+        nonlocal peers
+        peers = {b"second"}
+        named.append({mac for _, mac in watch.seen.now()})
+        if len(named) == 3:
+            watch.config = replace(watch.config, delivery=Delivery.EXTERNAL)  # That ends the asking.
+        return {farms.VIP4: {b"former", b"second", b"rival!"}}
+
+    monkeypatch.setattr(claims, "rivals", ask)
+    monkeypatch.setattr(rivals, "peer_macs", lambda _: peers)
+    monkeypatch.setattr(rivals, "_RIVALS_S", 0.0)
+    monkeypatch.setattr("farmd.host.sidedoors.close", MagicMock())
+    asyncio.run(watch._ask())
+    assert named == [set(), {b"rival!"}, {b"rival!", b"former"}]
+
+
 @given(st.sampled_from([0, 43, 58, 60]), st.binary(max_size=64))
 def test_no_message_breaks_the_reader(following: int, message: bytes) -> None:
     frame = ETHER / inet6.IPv6(src="fd77::9", dst="ff02::1", hlim=255, nh=following) / message
