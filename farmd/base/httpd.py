@@ -266,7 +266,7 @@ def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> so
     except OSError as error:
         made.close()
         cause = f"it cannot be listened on ({reason(error)})"
-        step = "Choose another address or port in farm.toml, or end what listens there and restart farmd"
+        step = "Choose another address or port in farm.toml, or end what listens there"
         raise KernelError(f"{what} on {address} port {port}", cause, step) from error
     return made
 

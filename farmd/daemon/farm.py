@@ -66,6 +66,8 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
 
 _LEFT_S = 1.0
 """farmd answers for this long after its node has left, so that `farmctl leave` learns it."""
+_RETRY_S = 2.0
+"""Pause before farmd tries again to listen for health URLs or metrics."""
 
 
 class LocalFarm:
@@ -122,10 +124,8 @@ class LocalFarm:
             daemon, configs, config, self._engine, filter_, self._problems, self._modules.movable, nodes
         )
         self._health: HealthServer | None = None
-        for event in configs.missed:
-            if event["type"] != UNWRITTEN:
-                self._on_event(event)
-        self._tell_attachments()
+        self._metrics: MetricsServer | None = None
+        self._tell_start()
 
     def _lone_fence(self) -> LoneFence | None:
         if self._config.me.role is not Role.NODE:
@@ -150,7 +150,11 @@ class LocalFarm:
         daemon.add(DrillDesk(nodes, daemon.tell, config.state_dir / "drills.json"))
         daemon.add(TimedSwaps(config, self._modules, nodes))
 
-    def _tell_attachments(self) -> None:
+    def _tell_start(self) -> None:
+        """Tell what happened while no farmd ran, and where the filter is attached."""
+        for event in self._configs.missed:
+            if event["type"] != UNWRITTEN:
+                self._on_event(event)
         for one in () if self._filter is None else self._filter.attachments:
             how = "reattached" if one.reattached else "attached"
             self._tell("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
@@ -168,14 +172,15 @@ class LocalFarm:
     async def run(self) -> None:
         """Serve until cancelled, or until this node has left the farm."""
         self.backend.departure.resume()
-        await self._serve_health()
-        metrics = await self._serve_metrics()
+        await self._open_ports()
+        retries = asyncio.create_task(self._retry_ports(), name="ports")
         try:
             await self._engine.run()
             await asyncio.sleep(_LEFT_S)
         finally:
-            if metrics is not None:
-                await metrics.stop()
+            retries.cancel()
+            if self._metrics is not None:
+                await self._metrics.stop()
 
     async def peers(self) -> Mapping[NodeId, int]:
         """The members that are not silent, and their connections. All members if the engine does not answer."""
@@ -270,34 +275,41 @@ class LocalFarm:
         else:
             await self._health.close()
 
-    async def _serve_metrics(self) -> MetricsServer | None:
-        """Serve metrics to Prometheus if farm.toml asks for them. If that fails, the node still serves clients."""
-        if self._config.metrics is None:
-            return None
-        from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
+    async def _open_ports(self) -> None:
+        """Serve health URLs and metrics if farm.toml asks for them. If that fails, the node still serves clients."""
+        problems = []
+        for event, serve, is_vital in (
+            ("health.failed", self._serve_health, self._config.delivery is Delivery.EXTERNAL),
+            ("metrics.failed", self._serve_metrics, False),
+        ):
+            try:
+                await serve()
+            except FarmError as error:
+                severity = "error" if is_vital else "warning"
+                problems.append(ProblemData(severity=severity, text=str(error), next_step=error.next_step))
+                if problems[-1] not in self._problems:
+                    self._tell(event, str(error))
+        self._problems[:] = problems  # The backend shows this very list.
 
-        try:
-            return await serve(self._config)
-        except FarmError as error:
-            self._tell("metrics.failed", str(error))
-            self._problems.append(ProblemData(severity="warning", text=str(error), next_step=error.next_step))
-            return None
+    async def _retry_ports(self) -> None:
+        while self._problems:
+            await asyncio.sleep(_RETRY_S)
+            await self._open_ports()
+
+    async def _serve_metrics(self) -> None:
+        if self._config.metrics is not None and self._metrics is None:
+            from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
+
+            self._metrics = await serve(self._config)
 
     async def _serve_health(self) -> None:
-        """Serve the health URLs if farm.toml asks for them. If that fails, the node still serves clients."""
         if self._config.health is None:
             drop_inherited()
-            return
-        checks = HealthChecks(self._config, self._engine.report, self._served, boot_ns, self._module_here)
-        server = HealthServer(checks, self._config.health)
-        try:
+        elif self._health is None:
+            checks = HealthChecks(self._config, self._engine.report, self._served, boot_ns, self._module_here)
+            server = HealthServer(checks, self._config.health)
             await server.start()
-        except FarmError as error:
-            self._tell("health.failed", str(error))
-            severity = "error" if self._config.delivery is Delivery.EXTERNAL else "warning"
-            self._problems.append(ProblemData(severity=severity, text=str(error), next_step=error.next_step))
-            return
-        self._health = server
+            self._health = server
 
     def _module_here(self, name: str) -> ModuleHere | None:
         keeper = self._modules.keepers.get(name)

@@ -361,3 +361,29 @@ def test_a_lost_key_file_is_told_and_a_restart_restores_it(tmp_path: Path, capsy
     with Namespace() as namespace, farmd_in(namespace, config) as client:
         until("it serves again", lambda: serves(client))
         assert key.read_text() == text
+
+
+def test_ports_for_health_and_metrics_that_were_taken_are_tried_again(tmp_path: Path) -> None:
+    config, ports = write_farm(tmp_path, interface="eth0"), {"health": 9001, "metrics": 9002}
+    tables = "".join(f'\n[{name}]\nlisten = "127.0.0.1:{port}"\n' for name, port in ports.items())
+    config.write_text(config.read_text() + tables)
+    with (
+        Namespace() as namespace,
+        namespace.run(socket.create_server, ("", ports["health"])) as first,
+        namespace.run(socket.create_server, ("", ports["metrics"])) as second,
+        farmd_in(namespace, config) as client,
+    ):
+
+        def refused() -> int:
+            return sum("cannot be listened on" in one["text"] for one in client.status().data["problems"])
+
+        until("it serves", lambda: serves(client))
+        assert refused() == 2
+        first.close()
+        until("it has one port", lambda: refused() == 1)
+        second.close()
+        until("it has both", lambda: refused() == 0)
+        assert "healthy" in namespace.shell(f"curl -s http://127.0.0.1:{ports['health']}/health?format=json")
+        assert "farm_" in namespace.shell(f"curl -s http://127.0.0.1:{ports['metrics']}/metrics")
+        told = [event["type"] for event in client.events().data["events"]]
+        assert (told.count("health.failed"), told.count("metrics.failed")) == (1, 1)
