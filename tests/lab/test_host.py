@@ -68,12 +68,18 @@ def test_vips_that_vanish_come_back(calm_farm: Farm) -> None:
         assert connections.tally().since(before).whole
 
 
-def test_a_node_whose_vip_vanishes_while_its_farmd_hangs_hands_over_soon(make_farm: MakeFarm) -> None:
+@pytest.mark.parametrize("lost", ["vip", "filter"])
+def test_a_node_whose_vip_or_filter_vanishes_while_its_farmd_hangs_hands_over_soon(
+    make_farm: MakeFarm, lost: str
+) -> None:
     farm = make_farm()
     farm.lab.freeze("node2", [ProcessRole.DAEMON])
     time.sleep(4)
     assert farm.buckets("node1")["node2"] > 0
-    on(farm, "node2", "ip", "addr", "del", f"{VIP}/32", "dev", "lo")
+    if lost == "vip":
+        on(farm, "node2", "ip", "addr", "del", f"{VIP}/32", "dev", "lo")
+    else:
+        shutil.rmtree(farm.lab.plan.pins / "node2")
     farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=HANG_S / 3)
     assert "farmd does not run there" in str(farm.status("node1")["problems"])
     assert {curl(farm, "client1", url_of(VIP, PORT_BY_CONNECTION))[1] for _ in range(20)} == {"node1", "node3"}

@@ -38,6 +38,9 @@ class FilterControls:
     """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our planes and lease."""
     nat: Callable[[], None] | None = None
     """Keeps telling the filter which connections NAT passes on here; never returns."""
+    is_unpinned: Callable[[int], bool] = lambda _: False
+    """Whether the interface with this index has lost its filter's pin, and so its filter. To ask the link itself, the
+    engine would have to wait for the kernel's lock on all interfaces, and might miss its lease."""
 
     @classmethod
     def open(cls, config: FarmConfig) -> Self:
@@ -45,7 +48,7 @@ class FilterControls:
         if not config.filters:
             return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.natwatch import watch_for_ever
-        from farmd.filter import planes, waiting
+        from farmd.filter import links, planes, waiting
         from farmd.filter.generations import Generations
         from farmd.filter.guard import KernelGuard
         from farmd.filter.routes import KernelRoutes
@@ -62,6 +65,7 @@ class FilterControls:
             plane_of=planes.plane_of,
             put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
             nat=partial(watch_for_ever, config),
+            is_unpinned=lambda ifindex: not links.link_pin(config.pin_dir, ifindex).exists(),
         )
 
     @classmethod

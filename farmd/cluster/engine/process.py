@@ -125,7 +125,7 @@ class Engine:
         self._warnings: tuple[str, ...] = ()
         self._server = LineServer(config.engine_socket, self._answer)
         self._unattended = Unattended(
-            self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls.nat
+            self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._tell, controls
         )
         self._update_peers()
 

@@ -10,7 +10,7 @@ before.
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
-The same holds if an interface gets another MAC address: only a daemon tells the filter of that.
+The same holds if an interface loses its filter or gets another MAC address: only a daemon mends that.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
 Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
@@ -31,10 +31,12 @@ from farmd.base.line import LineServer
 from farmd.cluster.engine.announcer import Whereabouts, own_macs
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.engineconfig import EngineConfig
+from farmd.cluster.engine.filtercontrols import FilterControls
 from farmd.cluster.engine.lateundo import LATE_NS, should_step_aside
 from farmd.cluster.protocol.commands import Event, EventType, NodeStatus
 from farmd.cluster.protocol.core import Node
 from farmd.host.addresses import places
+from farmd.host.linkioctl import number_of
 from farmd.host.routes import KernelWay, way
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT, MemberState, NodeId
@@ -56,6 +58,7 @@ _MOST_ASKED = 64
 _MEND_LOOKS = 5
 """A daemon that is well puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
+_NO_FILTER = FilterControls()
 
 
 class HinderGroup(Protocol):
@@ -77,9 +80,9 @@ class Unattended:
         hinder: HinderGroup,
         leave: Callable[[], None],
         tell: Callable[[Event], None],
-        watch_nat: Callable[[], None] | None = None,
+        controls: FilterControls = _NO_FILTER,
     ) -> None:
-        """`server` knows whether a daemon is connected. `watch_nat` is a deputy's work."""
+        """`server` knows whether a daemon is connected."""
         self._server = server
         self._node, self._me, self._configs = node, me, configs
         self._hinder = hinder
@@ -101,7 +104,8 @@ class Unattended:
         self._is_alone = False
         self._given_away = False
         """Whether all groups are given away; never while a daemon is there."""
-        self._deputy = Deputy(watch_nat)
+        self._deputy = Deputy(controls.nat)
+        self._is_unpinned = controls.is_unpinned
         self._silence: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
         self._farewell: asyncio.TimerHandle | None = None
@@ -149,6 +153,7 @@ class Unattended:
         with suppress(OSError, KernelError):  # A look that fails finds nothing.
             self._miss_vips()
             self._compare_macs()
+            self._miss_filter()
         self._look_at_undo()
 
     def _look_at_undo(self) -> None:
@@ -184,6 +189,11 @@ class Unattended:
             self._macs = macs
         elif self._is_alone and (changed := [name for name, mac in macs.items() if self._macs.get(name, mac) != mac]):
             self._begin(f", and {changed[0]} has another MAC address")
+
+    def _miss_filter(self) -> None:
+        for name in self._places.interfaces:
+            if self._is_alone and self._is_unpinned(number_of(name)):
+                self._begin(f", and {name} has lost its filter")
 
     def _doubt(self) -> None:
         if self._server.is_called:
