@@ -50,7 +50,8 @@ def test_connections_of_a_dead_node_are_reset_though_another_was_drained(make_fa
             assert connections.tally().open_by_node["node1"] > 60
             farm.lab.kill("node1")
             farm.wait("node3 has every bucket", lambda: farm.buckets("node3")["node1"] == 0, seconds=PATIENCE_S)
-            farm.wait("all are reset", lambda: not connections.tally().open_by_node.get("node1"), seconds=PATIENCE_S)
+            # A node that does not know of the death resets them, too, but only after 6 s.
+            farm.wait("all are reset", lambda: not connections.tally().open_by_node.get("node1"), seconds=5)
         assert older.tally().lost_except("node1") == 0
 
 
