@@ -25,7 +25,15 @@ from farmd.daemon.part import Part, PartStatus
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import ProblemData, ThirdVoteData
 from farmd.model.nodes import NodeId
-from farmd.registers.store import RegisterStore, StoredValue, no_answer, open_store, parse_credentials, read_credentials
+from farmd.registers.store import (
+    RegisterStore,
+    StoredValue,
+    honours_conditions,
+    no_answer,
+    open_store,
+    parse_credentials,
+    read_credentials,
+)
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 
@@ -143,17 +151,21 @@ def _register(config: FarmConfig) -> str:
 
 
 async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) -> None:
-    """Ask the store that gets the third vote when `files` are in force. Refused if it does not answer this server."""
+    """Try the store that gets the third vote when `files` are in force. Refused if this server cannot rely on it."""
     if after.third_vote in ("", before.third_vote):
         return
     credentials = parse_credentials(files.keys.get(CREDENTIALS, ""), Path(CREDENTIALS))
     store = open_store(after.third_vote, credentials)
+    name = f"{after.farm}-trial-{after.me.id}"
     try:
-        await asyncio.wait_for(in_loose_thread(lambda: store.read(_register(after))), _ANSWER_S)
+        is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
     except (PeerError, TimeoutError) as error:
         cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
         step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
         raise Refused(f"the store {after.third_vote}", f"{after.me.name} cannot use it: {cause}", step) from error
+    if not is_fit:
+        cause = "it does not honour conditional writes, so it could give its vote to both servers"
+        raise Refused(f"the store {after.third_vote}", cause, "Update the store's software, or choose another store")
 
 
 @dataclass(frozen=True, slots=True)

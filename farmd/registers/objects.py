@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import http.client
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from urllib.parse import quote, urlsplit
@@ -34,20 +35,20 @@ class ObjectStore:
     def read(self, name: str) -> StoredValue:
         """See `RegisterStore`."""
         status, tag, data = self._ask("GET", name, {}, b"")
-        if status == 404:
+        if status == 404 and b"NoSuchBucket" not in data:
             return StoredValue()
         if status != 200:
-            raise no_answer(self._place, f"status {status}")
+            raise no_answer(self._place, _why(status, data))
         return StoredValue(data, tag)
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """See `RegisterStore`. It is one conditional write."""
         condition = {"If-Match": old.tag} if old.tag else {"If-None-Match": "*"}
-        status, tag, _ = self._ask("PUT", name, condition, new)
+        status, tag, data = self._ask("PUT", name, condition, new)
         if status in _CHANGED or (status == 404 and old.tag):
             return None
         if status != 200 or not tag:
-            raise no_answer(self._place, f"status {status}")
+            raise no_answer(self._place, _why(status, data))
         return StoredValue(new, tag)
 
     def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> tuple[int, str, bytes]:
@@ -62,6 +63,12 @@ class ObjectStore:
             raise no_answer(self._place, error) from error
         finally:
             connection.close()
+
+
+def _why(status: int, answer: bytes) -> str:
+    """A refusal with the store's name for it: status 403 may mean a wrong secret, a wrong clock, or too few rights."""
+    code = re.search(rb"<Code>(\w{1,64})</Code>", answer)
+    return f"status {status}, {code[1].decode()}" if code else f"status {status}"
 
 
 def sign(

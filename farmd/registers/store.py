@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import http.client
+import secrets
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -56,6 +57,19 @@ def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
     from farmd.registers.objects import ObjectStore
 
     return ObjectStore(place, credentials)
+
+
+def honours_conditions(store: RegisterStore, name: str) -> bool:
+    """Whether the store makes a right swap and refuses wrong ones. Some S3 servers ignore a condition, and write.
+
+    It overwrites the register `name`, which nobody else may use. Raises PeerError.
+    """
+
+    def swap(old: StoredValue) -> StoredValue | None:
+        return store.swap(name, old, secrets.token_hex().encode())
+
+    first = swap(store.read(name))
+    return first is not None and swap(first) is not None and swap(first) is None and swap(StoredValue()) is None
 
 
 def read_credentials(path: Path) -> Mapping[str, str]:

@@ -720,6 +720,10 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
         asyncio.run(cluster.change("node0", voted, "ops", "a mistake"))
     assert cluster.files("node0") == files
 
+    monkeypatch.setattr("farmd.daemon.thirdvote.open_store", lambda *_: Mock())  # It makes every swap.
+    with pytest.raises(Refused, match="does not honour conditional writes"):
+        asyncio.run(cluster.change("node0", voted, "ops", "a careless store"))
+
     monkeypatch.setattr("farmd.daemon.thirdvote.open_store", lambda *_: FolderStore(tmp_path))
     assert asyncio.run(cluster.change("node0", voted, "ops", "a store"))[0].number == 1
 

@@ -17,7 +17,7 @@ import pytest
 from farmd.base.errors import BadRequest, PeerError
 from farmd.config.storeplace import check_place
 from farmd.registers.objects import sign
-from farmd.registers.store import RegisterStore, StoredValue, open_store, read_credentials
+from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, open_store, read_credentials
 
 
 class Emulator(BaseHTTPRequestHandler):
@@ -115,6 +115,30 @@ def test_of_many_at_once_one_gets_it(store: RegisterStore) -> None:
     winners = [held for held in done if held is not None]
     assert len(winners) == 1
     assert store.read("crowd") == winners[0]
+
+
+def test_a_good_store_passes_its_trial_again_and_again(store: RegisterStore) -> None:
+    assert [honours_conditions(store, "trial") for _ in range(2)] == [True, True]
+
+
+@pytest.mark.parametrize("ignored", ["If-Match", "If-None-Match"])
+def test_a_store_that_ignores_a_condition_fails_its_trial(
+    emulator: str, monkeypatch: pytest.MonkeyPatch, ignored: str
+) -> None:
+    put = Emulator.do_PUT
+
+    def careless(self: Emulator) -> None:
+        del self.headers[ignored]
+        put(self)
+
+    monkeypatch.setattr(Emulator, "do_PUT", careless)
+    assert not honours_conditions(open_store(f"http://{emulator}/bucket", {}), ignored)
+
+
+def test_a_missing_bucket_is_no_empty_register(emulator: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Emulator, "do_GET", lambda self: self._say(404, b"<Error><Code>NoSuchBucket</Code></Error>"))
+    with pytest.raises(PeerError, match="status 404, NoSuchBucket"):
+        open_store(f"http://{emulator}/bucket", {}).read("one")
 
 
 def test_a_register_can_be_changed_while_the_first_member_of_etcd_is_down(emulator: str) -> None:
