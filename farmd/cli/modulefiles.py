@@ -16,7 +16,7 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change
-from farmd.cli.moduleshow import condition, require_started, shadowed_rules
+from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
@@ -229,8 +229,9 @@ def remove(
             if _takes_orders(config):
                 refuse_without_majority(module, client.status().data["members"])
             _stop(session, client, module, config)
-        with modulestore.undone_if_refused(config, module):
-            then += shadowed_rules(config, module)
+        with modulestore.undone_if_refused(config, module), modulestore.dropping_replaced_rules(config, module) as had:
+            if had:
+                then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
             kept = modulestore.remove(config, module)
             put_in_force(
                 session, config, f"module {module} is removed; its files are in {kept}{then}", module, there=False
@@ -274,7 +275,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     where = _newest(copy)
     if is_new and (module.get("first_on") or copy["peer"]["connected"]):
         where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
-    then += ".\nIts own settings count again, and clients reach it at the VIP only by a rule in farm.toml"
+    then += ".\nIts own settings count again, and clients reach it at its server's address, not at the VIP"
     return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 

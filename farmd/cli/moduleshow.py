@@ -3,12 +3,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import listed
 from farmd.cli.output import Style, age, table
 
 if TYPE_CHECKING:
@@ -62,21 +59,3 @@ def require_started(module: ModuleData) -> None:
         name = module["name"]
         step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
         raise FarmError(f"module {name}", trouble, step)
-
-
-def shadowed_rules(farm_toml: Path, name: str) -> str:
-    """A warning if the removal of this database brings a rule of farm.toml back that spreads its clients; else ""."""
-    from farmd.config import farmfile
-
-    with suppress(FarmError, OSError):  # The module's files may have a mistake.
-        config = farmfile.load(farm_toml)
-        if any(one.name == name and one.pair is not None for one in config.modules):
-            own = {rule.served_at for rule in config.rules if config.groups[rule.group].name == name}
-            plain = farmfile.parse(farm_toml.read_text(), farm_toml).rules
-            if again := [rule.served_at for rule in plain if rule.served_at in own]:
-                return (
-                    f"\nWarning: a [[rule]] in farm.toml serves {listed(again)} again, on every server that listens "
-                    "there. `status` will complain of the server that does not. Never start it there, too: clients "
-                    "would write to two databases. Add the module again, or take that rule out"
-                )
-    return ""

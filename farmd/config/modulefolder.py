@@ -12,6 +12,7 @@ from farmd.base.errors import BadRequest, ConfigError, Problem
 from farmd.config.module import CheckKind, ModuleConfig
 from farmd.config.modulefile import load_module
 from farmd.config.positions import Mistake
+from farmd.config.tomltext import tables
 from farmd.model.nodes import Role
 
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 MODULES = "modules"
 """The folder beside `farm.toml` that has a folder for each module."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
+_RULE = re.compile(r"(?m)^[ \t]*\[\[\s*rule\s*\]\].*(?:(?:\n[ \t\r]*(?:#.*)?)*\n[ \t]*[^\s#\[].*)*(?:\r?\n)*")
+"""A `[[rule]]` up to its last key. Comments below that belong to the next table."""
 
 
 def load_modules(farm_toml: Path) -> tuple[ModuleConfig, ...]:
@@ -122,6 +125,23 @@ class Merge:
             if table in own and isinstance(index, int) and index >= own[str(table)]:
                 place = str(self._homes[str(table)][index - own[str(table)]].file)
             yield Problem(place, 0, 0, one.cause, one.next_step)
+
+
+def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: str) -> str:
+    """The valid farm.toml `text` without the rules whose place the module `removed` took, if its mode is `mirror`.
+
+    Such a rule would count again, and spread clients over two databases that know nothing of each other.
+    """
+    from farmd.config.farmshape import RuleTable
+
+    rules = (rule for module in modules if module.name == removed and module.pair for rule in module.rules)
+    taken = {(rule.vip, rule.protocol, rule.ports) for rule in rules}
+
+    def kept(found: re.Match[str]) -> str:
+        rule = RuleTable.model_validate(tables(found[0])["rule"][0])
+        return "" if (rule.vip, rule.protocol, rule.port) in taken else found[0]
+
+    return _RULE.sub(kept, text)
 
 
 def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.durable import exchange, sync_folder, sync_tree
+from farmd.base.durable import exchange, replace_file, sync_folder, sync_tree
 from farmd.base.errors import BadRequest, ConfigError, FarmError, NotFound, error_of, writing
 from farmd.base.phrases import listed, suggestion
 from farmd.config import farmfile
@@ -19,10 +19,11 @@ from farmd.config.failover import CLUSTER, REMOTE, parse_rules, resources_of
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.module import MIRROR_PORT, ModuleConfig
 from farmd.config.modulefile import MODULE_FILE
-from farmd.config.modulefolder import MODULES, check_name, load_any, load_modules
+from farmd.config.modulefolder import MODULES, check_name, load_any, load_modules, without_replaced_rules
 from farmd.config.modulepair import check_contents
 from farmd.config.safekitpackage import is_package, read_macros, unpack, write_macros
 from farmd.config.safekitxml import PORT_MACRO
+from farmd.config.tomltext import read_text
 
 KEPT = 3
 """Earlier versions of a module."""
@@ -102,6 +103,28 @@ def undone_if_refused(farm_toml: Path, name: str) -> Iterator[None]:
         kept = f"; what was refused is in {refused}" if now else ""
         step = f"{error.next_step.rstrip('.')}. Module {name} is as it was before{kept}"
         raise error_of(error.code, error.subject, error.cause, step) from error
+
+
+@contextmanager
+def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
+    """Write `without_replaced_rules`, and yield whether there were any. They come back if farmd refuses the block."""
+    old = new = ""
+    with suppress(ConfigError):  # The module may be removed because its files have a mistake.
+        text = read_text(farm_toml)
+        old, new = text, without_replaced_rules(text, farmfile.load(farm_toml).modules, name)
+
+    def change(before: str, after: str) -> None:
+        if before != after and read_text(farm_toml) == before:  # Another revision may have come meanwhile.
+            with writing(farm_toml, "Run farmctl as root"):
+                replace_file(farm_toml, after.encode())
+
+    change(old, new)
+    try:
+        yield new != old
+    except FarmError as error:
+        if error.code in _REFUSALS:
+            change(new, old)
+        raise
 
 
 def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:

@@ -335,7 +335,8 @@ class ConfigurationApi(Part):
             case ["module"]:
                 name = body.value("module", str)
                 packed = packages.files_of(body, self._keeper.farm_toml) if "package" in body.values else None
-                return with_module(files, name, body.optional("module_toml", str), packed)
+                config = parse_here(files, self._keeper.farm_toml)
+                return with_module(files, config, name, body.optional("module_toml", str), packed)
             case several:
                 raise BadRequest(listed(several), "these are several changes", "Send one change at a time")
 

@@ -7,7 +7,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from farmd.base.errors import Refused
-from farmd.config.modulefolder import check_name
+from farmd.config.farmconfig import FarmConfig
+from farmd.config.modulefolder import check_name, without_replaced_rules
 from farmd.joining import farmtext
 from farmd.revisions.files import ClusterFiles, StoredFile
 
@@ -33,7 +34,7 @@ def back_to(number: int, old: ClusterFiles, files: ClusterFiles) -> tuple[Cluste
 
 
 def with_module(
-    files: ClusterFiles, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
+    files: ClusterFiles, config: FarmConfig, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
 ) -> tuple[ClusterFiles, str]:
     """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
     check_name(module)
@@ -42,7 +43,8 @@ def with_module(
         what = "changed" if len(others) < len(files.modules) else "added"
         return replace(files, modules={**others, **packed}), f"module {module} is {what}"
     if text is None:
-        return replace(files, modules=others), f"module {module} is removed"
+        farm_toml = without_replaced_rules(files.farm_toml, config.modules, module)
+        return replace(files, farm_toml=farm_toml, modules=others), f"module {module} is removed"
     path = f"{module}{MODULE_TOML}"
     what = "changed" if path in files.modules else "added"
     changed = {**files.modules, path: StoredFile(text.encode())}

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import BadRequest, ConfigError, Refused
-from farmd.cli.moduleshow import shadowed_rules
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile, modulestore
 from farmd.config.farmconfig import FarmConfig
@@ -20,9 +19,11 @@ from farmd.config.mirrorfile import check
 from farmd.config.modulefile import PAIR_KEYS, parse_module
 from farmd.config.modulepair import mirror_of
 from farmd.config.moduletext import render_module
+from farmd.daemon.filechanges import with_module
 from farmd.mirror.node import arbiters
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason
 from farmd.mirror.protocol.generation import Generation
+from farmd.revisions.files import ClusterFiles
 
 FARM = '[farm]\nname = "web"\n' + "".join(
     f'[[member]]\nname = "node{n}"\nnumber = {n}\naddresses = ["192.0.2.{n}"]\n' for n in (1, 2, 3)
@@ -200,16 +201,21 @@ def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, cause: str)
         check_change(farm(PAIR), farm(PAIR.replace(old, new)))
 
 
-@pytest.mark.parametrize(("port", "warns"), [(5432, True), (80, False)])
-def test_the_removal_of_a_database_warns_of_a_rule_that_would_spread_its_clients(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int, warns: bool
+@pytest.mark.parametrize(("mode", "port", "goes"), [(PAIR, 5432, True), (PAIR, 80, False), ("", 5432, False)])
+def test_a_removed_database_takes_the_rule_along_that_would_spread_its_clients(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, port: int, goes: bool
 ) -> None:
-    """`status` then asks for the database on the other server, too."""
-    monkeypatch.setattr(farmfile, "parse", partial(farmfile.parse, host_name="node1"))
     monkeypatch.setattr(farmfile, "load", partial(farmfile.load, host_name="node1"))
     (tmp_path / "modules/db").mkdir(parents=True)
-    (tmp_path / "modules/db/module.toml").write_text(PAIR + CLIENTS)
-    (tmp_path / "farm.toml").write_text(
-        FARM + CLIENTS.replace("5432", f'{port}\nvip = "192.0.2.100"\nname = "init"\nprotocol = "tcp"')
-    )
-    assert ("192.0.2.100:5432/tcp again" in shadowed_rules(tmp_path / "farm.toml", "db")) is warns
+    (tmp_path / "modules/db/module.toml").write_text(mode + CLIENTS)
+    rule = f'[[rule]]\nname = "init"\n\n# where\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = {port}  # why\n\n'
+    path, text = tmp_path / "farm.toml", f'{FARM}{rule}# Ours.\n[[vip]]\naddress = "192.0.2.100"\n'
+    path.write_text(text)
+    left = text.replace(rule, "") if goes else text
+
+    assert with_module(ClusterFiles(text, {}, {}), farmfile.load(path), "db", None, None)[0].farm_toml == left
+    with pytest.raises(Refused), modulestore.dropping_replaced_rules(path, "db"):
+        raise Refused("the change", "no majority", "Wait")
+    assert path.read_text() == text
+    with modulestore.dropping_replaced_rules(path, "db") as had:
+        assert (had, path.read_text()) == (goes, left)
