@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
+import struct
 from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
-from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
@@ -114,8 +115,20 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
 
 
 async def _is_silent(address: Address, port: int) -> bool:
-    error = await refusal(address, port, _ANSWER_S)
-    return isinstance(error, TimeoutError) or (error is not None and error.errno in _SILENT)
+    """Send a SYN, and reset the connection before the service sees it.
+
+    MySQL and MariaDB lock an address out after 100 connections without a login.
+    """
+    try:
+        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6) as probe:
+            probe.setblocking(False)
+            probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)  # The handshake's last ACK waits 0.2 s.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            async with asyncio.timeout(_ANSWER_S):
+                await asyncio.get_running_loop().sock_connect(probe, (str(address), port))
+    except OSError as error:
+        return isinstance(error, TimeoutError) or error.errno in _SILENT
+    return False
 
 
 def _closed_port(node: str, port: int) -> ServiceData:

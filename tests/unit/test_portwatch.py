@@ -81,6 +81,14 @@ def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.Monkey
     assert problems_with(port, monkeypatch) == []
 
 
+def test_the_service_sees_no_connection() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setblocking(False)
+        assert not asyncio.run(portwatch._is_silent(ip_address("127.0.0.1"), server.getsockname()[1]))
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
 def test_each_node_looks_at_the_next_one_that_serves() -> None:
     config, report = farms.config(), farms.report(farms.view(drained=frozenset({farms.NODES[1]})))
     last = replace(config, me=config.members[2])
