@@ -20,7 +20,7 @@ _SHOWN = (
     _BEGUN,
     _ACTIVE,
     *("LoadState", "ActiveState", "SubState", "MainPID", "Result", "ExecMainCode", "ExecMainStatus", "ControlGroup"),
-    *("Job", "InvocationID", "CPUUsageNSec", "User", "Type"),
+    *("Job", "InvocationID", "CPUUsageNSec", "User", "Type", "ExecStart"),
 )
 _NOT_AWAITED = ("simple", "exec", "idle")
 """A unit of such a type is active as soon as its program runs, however long that needs until it works."""
@@ -61,6 +61,7 @@ class UnitState:
     """How long its last start took; 0 if that is not known."""
     user: str = ""
     """Who runs it, by name or number; "": root, unless it changes that itself."""
+    exec_start: str = ""
 
     @property
     def runs(self) -> bool:
@@ -120,6 +121,7 @@ async def show(unit: str) -> UnitState:
         used_ns=_number(values.get("CPUUsageNSec")),
         start_s=0.0 if values.get("Type") in _NOT_AWAITED else start_us / 1e6,
         user=values.get("User", ""),
+        exec_start=values.get("ExecStart", ""),
     )
 
 

@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from ipaddress import ip_address
 from itertools import count
@@ -63,6 +63,8 @@ class ReadyModule:
     """The setting that lets clients of other servers in, if neither the application's default nor `settings` do."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """Settings that override those in the unit's [Service] section."""
+    settings_need: str = ""
+    """`settings` work only for a unit whose command line has this word."""
     settings_note: str = ""
     """What a person must know about `settings` before the module is added."""
     start_s: float = 0.0
@@ -159,6 +161,7 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         step = f"Add --with NODE, the server that has the other copy of {name}"
         raise BadRequest("--with", f"{name} is for two servers", step)
     unit, state = await _unit(entry, wanted.service)
+    entry = entry if entry.settings_need in state.exec_start else replace(entry, settings={})
     notes: list[str] = []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [one for one in ports if one == _NAMES or one.endswith("/tcp")]
@@ -202,7 +205,10 @@ def _ports(
     """The module's ports: those that the person named, else those that the unit listens on, else the usual ones."""
     groups = [state.cgroup, *_containers(state.main_pid)]
     chosen = wanted.ports or _open_ports(groups, entry.only)
-    if not chosen and entry.opened_by and (own := _open_ports(groups, entry.only, is_own=True)):
+    own = _open_ports(groups, entry.only, is_own=True) if entry.opened_by and not wanted.ports else ()
+    if chosen:  # Another port may be open while the usual one is not: MySQL's port 33060 has a setting of its own.
+        own = tuple(port for port in own if port in entry.ports and port not in chosen)
+    if own:
         # The unit listens on loopback only. The check at the VIP would fail on each server, and stop the module.
         if not _settings(entry, unit):
             cause = "it answers programs on its own server only, so no client would reach it"
@@ -211,7 +217,7 @@ def _ports(
             f"{unit} listens only for programs on this server now. farmd will make it listen on the network, too. "
             "Check that its own access rules let your clients in, and nobody else"
         )
-        return own
+        return (*own, *chosen)
     if not chosen and entry.ports:
         chosen = entry.ports
         notes.append(f"{unit} is open to no other server now, so its ports are a guess: {', '.join(chosen)}")
@@ -376,6 +382,7 @@ def _read(path: Path) -> ReadyModule:
         speaks=data.get("speaks", ""),
         opened_by=data.get("opened_by", ""),
         settings=data.get("settings", {}),
+        settings_need=data.get("settings_need", ""),
         settings_note=data.get("settings_note", ""),
         start_s=data.get("start_s", 0.0),
         trial=data.get("trial", ""),

@@ -82,6 +82,23 @@ def test_a_database_that_answers_its_own_server_only_is_opened_or_refused(monkey
             ports(name, name)
 
 
+def test_mysql_on_loopback_is_refused_if_its_unit_takes_no_options(monkeypatch: pytest.MonkeyPatch) -> None:
+    places = {3306: "127.0.0.1", 33060: "::"}
+    found = [SimpleNamespace(cgroup=7, address=ip_address(places[port]), port=port, protocol="tcp") for port in places]
+    monkeypatch.setattr(catalogue, "listeners", lambda *_: found)
+    monkeypatch.setattr(catalogue, "_groups", lambda _: {7})
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
+    wanted = ReadyWishes("192.0.2.100", "mysql", (), "node2", ("/srv/data",))
+
+    systemd_says(monkeypatch, ExecStart="{ argv[]=/usr/sbin/mysqld }")
+    with pytest.raises(BadRequest, match="on its own server only"):
+        asyncio.run(catalogue.plan("mariadb", wanted, "node1", {}))
+    systemd_says(monkeypatch, ExecStart="{ argv[]=/usr/sbin/mysqld $MYSQLD_OPTS }")
+    text = asyncio.run(catalogue.plan("mariadb", wanted, "node1", {})).text
+    assert [rule.ports[0] for rule in parse_module(text, Path("module.toml")).rules] == [3306, 33060]
+    assert "--bind-address=*" in text
+
+
 def test_a_stopped_database_is_named_as_it_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     state = systemd.UnitState("loaded", "inactive", "dead", 0, "success", 0, 0)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
