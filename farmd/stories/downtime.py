@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from farmd.stories.book import MIRROR_ENDS, UNWATCHED, Draft
 from farmd.stories.moments import Moment, span
@@ -39,6 +39,14 @@ def silent_since(draft: Draft, moments: Sequence[Moment]) -> int | None:
         if (one.node, one.kind) == (last.node, "failover.done") and 0 <= one.at_ms - last.at_ms < _NEAR_MS:
             return one.at_ms - sum(int(one.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
     return last.at_ms
+
+
+def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> list[int]:
+    """When one of `owners` dropped out of the farm, if the draft's node then had to ask it for the module; else []."""
+    own = [one for one in moments if one.node == draft.nodes[0] and one.at_ms <= draft.began_ms]
+    asked_ms = max((one.at_ms for one in own if (one.kind, one.module) == ("module.asks", draft.module)), default=0)
+    about = [one for one in own if one.kind in _MEMBERSHIP and one.member in owners]
+    return [one.at_ms for one in about[-1:] if one.kind != "member.joined" and one.at_ms < asked_ms]
 
 
 def again(draft: Draft, moments: Sequence[Moment]) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.stories.book import LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
-from farmd.stories.downtime import again, is_noticed_late, mirror_end, outage, silent_since
+from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
 
 
@@ -215,6 +215,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
         broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
     led_ms, starts = _last_led(own), _starts_since_served(draft, moments)
+    is_longer = not lost and is_noticed_late(broken)
     if lost:
         cause = _why_lost(replace(draft, nodes=lost), moments)
     elif node in starts and led_ms is None:  # Whatever ended the last primary, this node was down or new meanwhile.
@@ -226,14 +227,13 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     else:
         said = next((one.cause for one in own if one.cause), "its node gave it up")
         cause = _why_left(draft, moments, {*said.split(), *(one.node for one in there)}) or said
-        if led_ms is not None and since_ms >= draft.began_ms:
-            since_ms = min(since_ms, led_ms)
+        if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has told when the last primary ended.
+            since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, said.split())), True
     text = f"{draft.module} moved to {node}, because {cause}."
     if served is None:
         return StoryText(cause, f"{text} {_NOT_YET.format(draft.module)}", needs_help=True)
     waited_ms = served.at_ms - since_ms
-    was_idle = any((one.node, one.module, one.kind) == (node, draft.module, "module.asks") for one in before)
-    text += f" Clients waited {outage(waited_ms, is_longer=not lost and (was_idle or is_noticed_late(broken)))}."
+    text += f" Clients waited {outage(waited_ms, is_longer=is_longer)}."
     return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders))
 
 

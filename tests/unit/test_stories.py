@@ -532,7 +532,19 @@ def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd(
     ]
     book, moments = hear("node2", taken)
     told = tell(book.drafts[0], [*moments_of("node2", [BOOTED], NAMES), *moments])
-    assert told.text == "web moved to node2, because nobody serves it. Clients waited 9 s."
+    assert told.text == "web moved to node2, because nobody serves it. Clients waited at least 9 s."
+
+
+@pytest.mark.parametrize(("kind", "waited"), [("member.left", "13 s"), ("member.joined", "4 s")])
+def test_the_wait_for_a_primary_without_farmd_counts_from_when_it_left_the_farm(kind: str, waited: str) -> None:
+    taken = [
+        event(11, 2_000, "module.asks", module="web"),
+        event(12, 10_000, "module.takes_over", module="web", cause="node1 was primary", unserved_ms=0),
+        event(14, 14_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", taken)
+    (failed,) = (one for one in moments_of("node2", lost(0), NAMES) if one.kind == "member.failed")
+    assert tell(book.drafts[0], [replace(failed, kind=kind), *moments]).text.endswith(f"waited at least {waited}.")
 
 
 def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
