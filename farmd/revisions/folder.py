@@ -117,7 +117,9 @@ def finish(
     with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
         here = read(farmfile.load(farm_toml), archive.used())
     kept = farm_toml.with_name(EDITED)
-    if is_edited := (own or here not in [one.revision.files for one in archive.all()]) and farm_toml.exists():
+    known = [one.revision.files for one in archive.all()]
+    known += [replace(one, keys=newest.revision.files.keys) for one in known]  # A store's credentials come first.
+    if is_edited := (own or here not in known) and farm_toml.exists():
         with writing(kept, "See `df`"):
             replace_file(kept, farm_toml.read_bytes())
         tell(f"farm.toml was edited here and not applied: the edit is now {kept}")

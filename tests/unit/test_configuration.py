@@ -322,6 +322,16 @@ def test_who_starts_again_at_this_moment_is_waited_for(cluster: Cluster) -> None
     assert (made.number, later) == (1, [])
 
 
+def test_a_stores_new_credentials_are_no_lost_edit_of_farm_toml(cluster: Cluster) -> None:
+    asyncio.run(cluster.catch_up())
+    farm_toml = cluster.keepers["node0"].farm_toml
+    farm_toml.with_name("third-vote.key").write_text("id: farm\n")
+
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "with the credentials"))
+
+    assert folder.edits_aside(farm_toml) == []
+
+
 def test_of_two_administrators_one_is_told_what_the_other_changed(cluster: Cluster) -> None:
     first = cluster.keepers["node0"]
     first.farm_toml.write_text(
