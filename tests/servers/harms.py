@@ -279,11 +279,15 @@ def _directories(it: Victims, node: str) -> list[str]:
     return [directory for one in said for directory in json.loads(one)["data"]["copies"]]
 
 
-def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> None:
-    def is_told() -> bool:
-        return any(words in one["text"] for one in Farm(lab).events(node, after=-300) if event_ns(one) >= since_ns)
+def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> int:
+    """Until the node has an event with these words. Returns the time of the last such event."""
 
-    Farm(lab).wait(f"{node} says: {words}", is_told, seconds=60)
+    def times_ns() -> list[int]:
+        events = Farm(lab).events(node, after=-300)
+        return [event_ns(one) for one in events if event_ns(one) >= since_ns and words in one["text"]]
+
+    Farm(lab).wait(f"{node} says: {words}", lambda: bool(times_ns()), seconds=60)
+    return max(times_ns())
 
 
 def _use_other_copy(it: Victims, node: str) -> None:
@@ -295,11 +299,14 @@ def _use_other_copy(it: Victims, node: str) -> None:
 def _unmounted(it: Victims, node: str) -> None:
     """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's covers."""
     unmount = 'for each; do umount "$each" || umount -l "$each"; done'
-    for each, words in ((node, "is mounted again"), (other(node), "was uncovered")):
+    for each, words in ((node, "was unmounted by somebody"), (other(node), "was uncovered")):
         for one in it.each():
-            at_ns = time.time_ns()
-            must(it.lab, each, "sh", "-c", unmount, "sh", *_directories(one, each))
-            _wait_told(it.lab, each, at_ns, words)
+            paths, at_ns = _directories(one, each), time.time_ns()
+            must(it.lab, each, "sh", "-c", unmount, "sh", *paths)
+            # The agent may notice some directories a second later than others, and the module's state follows it.
+            told_ns = max(_wait_told(it.lab, each, at_ns, f"{path} {words}") for path in paths)
+            if each != node:
+                _wait_told(it.lab, each, told_ns, "this copy is up to date")
     _use_other_copy(it, node)
 
 
