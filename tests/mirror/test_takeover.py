@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -85,6 +86,33 @@ def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None
                 assert two.status()["role"] == "primary"
             finally:
                 shell.kill()
+
+
+def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
+    with TwoNodes("msp", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as people:
+        first = people.submit(nodes.one.refused, "promote", "--accept", "first")
+        nodes.one.wait("asking the arbiter", lambda status: status["role"] == "claiming")
+        nodes.one.ctl("stop")
+        assert "was stopped" in first.result()
+
+
+@pytest.mark.parametrize(("verb", "code"), [("demote", 0), ("swap", 8), ("stop", 0)])
+def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Path, verb: str, code: int) -> None:
+    lines = f"from farmd.mirror.node import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
+    with mutated(tmp_path, lines), TwoNodes("msr") as nodes, ThreadPoolExecutor() as people:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "file").write_text("before the stop")
+        with subprocess.Popen(["sleep", str(FAR_S)], cwd=one.data) as shell:
+            try:
+                first = people.submit(one.ctl, verb, "--force", code=code)
+                one.wait("resigning", lambda status: status["role"] == "resigning")
+                one.ctl("stop", "--force")
+                assert "stopped" in first.result()["stderr" if code else "text"]
+            finally:
+                shell.kill()
+        two.ctl("promote")
+        assert (two.data / "file").read_text() == "before the stop"
 
 
 def test_a_primary_without_farmd_hands_over_when_its_peer_asks_though_programs_are_in() -> None:

@@ -28,7 +28,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import sync_folder
-from farmd.base.errors import FarmError, TimedOut, reason_and_file
+from farmd.base.errors import FarmError, Refused, TimedOut, reason_and_file
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
@@ -52,7 +52,7 @@ from farmd.mirror.node.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
-from farmd.mirror.protocol.orders import Order, Promote
+from farmd.mirror.protocol.orders import Order, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
@@ -81,8 +81,8 @@ class Agent:
         self._urgent: on.Event | None = None
         """An event that the core gets before those in the queue: CopyIsIntact, after StopReceiving. Otherwise: 1. an
         order to promote is queued while the receiver ends; 2. the core refuses an unchanged copy as half-synced."""
-        self._orders: dict[int, asyncio.Future[None]] = {}
-        """By `id(order)`: the future on which the caller of `order` waits."""
+        self._orders: dict[int, tuple[Order, asyncio.Future[None]]] = {}
+        """By `id(order)`: the order, and the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
         """Tasks that are cancelled only when the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
@@ -123,7 +123,7 @@ class Agent:
         self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
 
     async def run(self) -> None:
-        """After `prepare`: run until an order stops the agent."""
+        """After `prepare`: run until an order stops the agent. Then answer the orders that still wait."""
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.follow(record.generation)
         self.snapshot.remove_leftovers()
@@ -145,6 +145,9 @@ class Agent:
             await self._children.end()
             self.files.record.close()
             covers.close_copies(self.folder)
+        stopped = Refused("the order", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes")
+        for order, _ in self._orders.values():
+            self._answer_order(do.OrderDone(order) if isinstance(order, Stop) else do.OrderRefused(order, stopped))
 
     # ---- the loop ----
 
@@ -359,7 +362,8 @@ class Agent:
 
     async def order(self, order: Order, timeout_s: float) -> None:
         """Have the core carry out `order`. Raises its refusal, or TimedOut: then it may still be carried out later."""
-        answer = self._orders[id(order)] = asyncio.get_running_loop().create_future()
+        answer = asyncio.get_running_loop().create_future()
+        self._orders[id(order)] = order, answer
         self.post(on.Ordered(order))
         self.promotion_times.begin(order)
         try:
@@ -379,7 +383,7 @@ class Agent:
         mount_error = self._mount_error if isinstance(order, Promote) else None
         error = command.error if isinstance(command, do.OrderRefused) else mount_error
         self.promotion_times.end(order, error)
-        answer = self._orders.get(id(order))
+        _, answer = self._orders.get(id(order), (order, None))
         if answer is None or answer.done():
             return  # the agent gave this order to itself, or nobody waits any more
         if error is not None:
