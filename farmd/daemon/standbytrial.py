@@ -13,10 +13,10 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from farmd.base.clock import seconds_until, utc_of_s
+from farmd.base.clock import seconds_until, utc_of_s, utc_text
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, NotFound, Refused, reason_and_file
-from farmd.base.lineformat import answer_line, opened, request_line
+from farmd.base.lineformat import Message, answer_line, opened, request_line
 from farmd.config.mirrorfile import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
@@ -90,6 +90,7 @@ class StandbyTrial:
 
     async def _finish(self) -> None:
         """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
+        failed = None
         try:
             await self._launcher.start(self._program)
             while True:
@@ -97,13 +98,14 @@ class StandbyTrial:
                 if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
                     break
         except FarmError as error:
-            with suppress(OSError):  # Else the result of the trial before would be told as new.
+            failed = self._result(error, utc_text())
+            with suppress(OSError):
+                (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
                 replace_file(self._folder / TRIAL_RESULT, answer_line(1, error))
-            (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
         if self._goes_on():
             await asyncio.sleep(_AGAIN_S)
             return
-        self._last, self._running = self._read(), False
+        self._last, self._running = failed or self._read(), False
         text = self._last["text"].removeprefix(f"{self._keeper.config.name} ")
         if self._last["good"]:
             self._tell(PASSED, text)
@@ -115,15 +117,17 @@ class StandbyTrial:
 
     def _read(self) -> TrialData:
         """The last result. If there is none, `good` is True, and `at` and `text` are empty."""
-        name = self._keeper.config.name
         with suppress(OSError, ValueError):
             file = self._folder / TRIAL_RESULT
-            found = opened(json.loads(file.read_text()))
-            if isinstance(found, FarmError):
-                found = {"good": False, "said": f"{found.subject}: {found.cause}"}
-            text = f"{name} did not start on a clone of its standby's copy: {found['said']}"
-            if found["good"]:
-                took = f"answered after {found['seconds']:.1f} s"
-                text = f"{name} started on a clone of its standby's copy and {took}: {found['said']}"
-            return TrialData(at=utc_of_s(file.stat().st_mtime), good=found["good"], text=text, running=False)
+            return self._result(opened(json.loads(file.read_text())), utc_of_s(file.stat().st_mtime))
         return TrialData(at="", good=True, text="", running=False)
+
+    def _result(self, found: Message | FarmError, at: str) -> TrialData:
+        name = self._keeper.config.name
+        if isinstance(found, FarmError):
+            found = {"good": False, "said": f"{found.subject}: {found.cause}"}
+        text = f"{name} did not start on a clone of its standby's copy: {found['said']}"
+        if found["good"]:
+            took = f"answered after {found['seconds']:.1f} s"
+            text = f"{name} started on a clone of its standby's copy and {took}: {found['said']}"
+        return TrialData(at=at, good=found["good"], text=text, running=False)

@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -111,14 +111,21 @@ def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
     asyncio.run(asyncio.wait_for(story(), 30))
 
 
-def test_a_trial_that_cannot_start_has_not_passed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_full", [False, True], ids=["with room", "on a full disk"])
+def test_a_trial_that_cannot_start_has_not_passed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_full: bool
+) -> None:
     async def story() -> None:
+        (tmp_path / TRIAL_RESULT).write_bytes(answer_line(1, ENDED))
         stage = TrialStage(tmp_path)
         monkeypatch.setattr(stage, "start", AsyncMock(side_effect=Refused("the unit", "it is masked", "Unmask it")))
         stage.trial.begin()
+        if is_full:
+            monkeypatch.setattr("farmd.daemon.standbytrial.replace_file", Mock(side_effect=OSError))
         await stage.trial._finish()
         assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == ["module.trial_failed"]
         assert not stage.trial.last["good"]
+        assert stage.trial.last["text"].endswith("it is masked")
 
     asyncio.run(asyncio.wait_for(story(), 30))
 
