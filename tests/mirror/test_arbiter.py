@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +47,39 @@ def test_no_order_gives_up_the_primary_while_the_witness_is_dead() -> None:
         two.wait_in_sync()
         nodes.kill_witness()
         one.ctl("stop", "--force")
+
+
+# Claims the register for node 2, with the keys in a folder or without any.
+_CLAIMS = """
+import asyncio, pathlib, sys
+from farmd.base.tls import unchecked
+from farmd.config.mirrorfile import load
+from farmd.mirror.connection.keys import Keys
+from farmd.mirror.node.arbiters import make
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason
+from farmd.mirror.protocol.generation import BLANK, Generation
+from types import SimpleNamespace
+async def claim(folder, keys=None):
+    arbiter = make(load(folder), folder, Keys(keys) if keys else SimpleNamespace(client=unchecked))
+    answer = await arbiter.claim(Claim(BLANK, Generation(9, 9), ClaimReason.START, forced=True), True)
+    print(f"granted: {answer.granted}")
+asyncio.run(claim(*map(pathlib.Path, sys.argv[1:])))
+"""
+
+
+def test_the_witness_grants_a_claim_only_with_the_keys_of_the_node_that_it_names() -> None:
+    with TwoNodes("mak", arbiter="witness:10.93.0.1:7900") as nodes:
+        nodes.start_witness()
+        begin(nodes)
+
+        def claim(*keys: Path) -> str:
+            python = ["nsenter", f"--net=/run/netns/{nodes.two.netns}", sys.executable, "-c", _CLAIMS]
+            ended = subprocess.run([*python, nodes.two.state / "m", *keys], capture_output=True, text=True, check=False)
+            return (ended.stdout or ended.stderr).splitlines()[-1]
+
+        assert "PeerError" in claim()
+        assert "PeerError" in claim(nodes.base / "keys/node-1")
+        assert claim(nodes.base / "keys/node-2") == "granted: True"
 
 
 _WAITS_AFTER_THE_CHECK = """

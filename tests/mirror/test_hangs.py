@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -314,3 +315,38 @@ def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> Non
         two.ctl("start")
         equal(nodes, one)
         until("the snapshot is gone", lambda: not (two.home / ".data.farmd-snapshot").exists())
+
+
+# Each last pass of a comparison takes longer by as many seconds as the file `delay` says.
+SLOW_LAST_PASS = """
+import asyncio, pathlib
+from farmd.mirror.node.resync import Resync
+
+async def run_pass(resync, *arguments, run=Resync.run_pass, **more):
+    if resync.running and resync.running.freezes_changes:
+        await asyncio.sleep(float(pathlib.Path({delay!r}).read_text()))
+    return await run(resync, *arguments, **more)
+
+Resync.run_pass = run_pass
+"""
+
+
+def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_between_the_tries(tmp_path: Path) -> None:
+    delay = tmp_path / "delay"
+    delay.write_text("600")
+    with mutated(tmp_path, SLOW_LAST_PASS.format(delay=str(delay))), TwoNodes("hlp", freeze_s=0.5) as nodes:
+        one = nodes.one
+        one.ctl("promote", "--accept", "first")
+
+        def limits() -> list[str]:
+            return re.findall(r"its last pass took longer than (\S+) s", one.log(1 << 20))
+
+        def writes_until_the_fifth_try_has_failed() -> bool:
+            (one.data / f"after {len(limits())} tries").write_text("thawed")
+            return len(limits()) >= 5
+
+        until("five tries have failed", writes_until_the_fifth_try_has_failed)
+        assert limits()[:5] == ["0.5", "1", "2", "4", "4"]
+        assert len(list(one.data.iterdir())) >= 4
+        delay.write_text("1")
+        equal(nodes, one)
