@@ -724,7 +724,9 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
             for limit in ("0.05", "0.1"):
                 with pytest.raises(FarmError, match=f"longer than {limit} s"):
                     await resync.run(AsyncMock(), 1)
+            thawed_s = time.monotonic()
             await resync.run(AsyncMock(), 1)
+            assert time.monotonic() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
         monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
         for limit in ("0.1", "0.2", "0.4", "0.4"):
             with pytest.raises(FarmError, match=f"may then freeze changes for {limit} s"):

@@ -115,6 +115,8 @@ class Resync:
 
         That pass looks at every name, so no fixed limit is enough for every tree.
         """
+        self._next_try_s = 0.0
+        """After such a timeout, no comparison begins before this monotonic time. Programs would hardly get to write."""
         self._target_progress: PassProgress | None = None
         peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
 
@@ -213,6 +215,7 @@ class Resync:
     async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
         self.running = work = RunningWork("resync")
         try:
+            await asyncio.sleep(self._next_try_s - time.monotonic())
             for _ in range(_MOST_PASSES):
                 settled_ns = time.time_ns()
                 async with changes_frozen(primary):
@@ -237,7 +240,8 @@ class Resync:
         except TimeoutError as error:
             cause = f"its last pass took longer than {self._last_pass_s:g} s, for which changes may be frozen"
             self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
-            again = f"It is tried again, and may then freeze changes for {self._last_pass_s:g} s"
+            self._next_try_s = time.monotonic() + self._last_pass_s
+            again = f"It is tried again after a pause, and may then freeze changes for {self._last_pass_s:g} s"
             again += f". If it never ends, {WRITE_LESS}"
             room = f"See that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
             raise TimedOut("resync", cause, f"{again}. {room}") from error
