@@ -19,6 +19,7 @@ from pathlib import Path
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
+from tests.promises import never
 from tests.servers.database import PAIR, add_module, must
 
 _COUNTER = """\
@@ -86,7 +87,7 @@ def asking(lab: Lab, folder: Path, asks: dict[str, str]) -> Iterator[list[Told]]
         for client in clients:
             os.killpg(client.pid, signal.SIGKILL)
             client.wait()
-    assert {one.name: one.wrong() for one in told} == {one.name: [] for one in told}
+    never({one.name: one.wrong() for one in told if one.wrong()}, "an application lacked a number that it had told")
 
 
 def go_on(lab: Lab, told: list[Told]) -> None:
