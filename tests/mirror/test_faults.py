@@ -303,8 +303,9 @@ def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() 
             began = time.monotonic()
             until("the application hears of it", lambda: writer.error is not None)
             assert time.monotonic() - began < 30
-        status = one.wait("told of it", lambda status: "nor the arbiter answered" in str(status["events"]))
-        assert "10.93.0.1:7900" in status["trouble"]
+        one.wait("told of it", lambda status: "nor the arbiter answered" in str(status["events"]))
+        # A claim is tried for 5 s, which is longer than `hold_s` here.
+        one.wait("naming the witness", lambda status: "10.93.0.1:7900" in status["trouble"])
         nodes.start_witness()
         nodes.mend()
         # A claim of node 1 may reach the witness after node 1 has stepped down. Then only node 1 can be promoted.

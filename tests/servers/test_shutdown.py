@@ -47,10 +47,10 @@ def test_a_mirror_ends_after_other_services_and_before_the_network(make_servers:
     begin_mirror(lab, FILES)
     start(lab, "node1", UNITS | {"last": LAST})
 
-    lab.server("node1").reboot(seconds=200)
+    lab.server("node1").reboot(seconds=200)  # If it boots within 2 s, its last events are not marked "earlier".
 
     wait_for_event(lab, "node2", r"the peer (10.77.0.11) has stopped being primary: nobody serves")
-    wait_for_event(lab, "node1", f"earlier, at .*{FILES} is in use by sleep (pid")
-    wait_for_event(lab, "node1", "earlier, at .* in the planned way")
+    wait_for_event(lab, "node1", f"{FILES} is in use by sleep (pid")
+    wait_for_event(lab, "node1", "db: .* in the planned way")
     must(lab, "node2", "farmctl", "mirror", "promote", "db")
     assert must(lab, "node2", "cat", *(f"{FILES}/{name}" for name in ("quick", "slow", "next"))) == "saved\n" * 3
