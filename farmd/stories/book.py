@@ -124,7 +124,10 @@ class StoryBook:
         module = moment.module
         ordered = moment.kind.endswith("_requested")
         leaves = moment.kind == "module.share" and not moment.data["serves"]
-        for draft in self._open:
+        for draft in self._open:  # A takeover right after a swap is a failure of the other node, and its own story.
+            draft.is_over |= (draft.kind, draft.module, moment.kind) == (SWAP, module, TAKEOVER)
+        going_on = [draft for draft in self._open if not draft.is_over]
+        for draft in going_on:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):
                 draft.last_ms = max(draft.last_ms, moment.at_ms + moment.late_ms)
                 is_met = moment.kind.startswith(draft.awaits) or (draft.kind, moment.kind) == _IN_VAIN
@@ -134,14 +137,14 @@ class StoryBook:
             return
         if module and moment.kind == "service.silent":
             return  # The module says itself why it does not serve; it may just be starting.
-        if not any(draft.module == module and self._me in draft.nodes for draft in self._open):
+        if not any(draft.module == module and self._me in draft.nodes for draft in going_on):
             self._begin(number, moment, module, self._me, ordered=ordered and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
         """The stories to be told now. Those that are over are removed from the book."""
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
-            if (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
+            if draft.is_over or (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
                 draft.is_over = True
                 self._open.remove(draft)
                 yield draft

@@ -53,6 +53,22 @@ KILLED = [
 ]
 
 
+def test_a_failover_right_after_a_swap_has_its_own_story() -> None:
+    events = [
+        event(1, 100, "module.swap_requested", module="web", by="root"),
+        event(2, 200, "module.share", module="web", serves=False),
+        event(3, 2000, "module.takes_over", module="web", cause="node2 is gone"),
+        event(4, 2500, "module.state", module="web"),
+        event(5, 2500, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node1", events)
+
+    assert [tell(draft, moments).text for draft in book.due(moments[-1].at_ms + QUIET_MS)] == [
+        "web on node1 was handed over to its other node, because root ordered it.",
+        f"web moved to node1, because node2 is gone. Clients waited {span(500)}.",
+    ]
+
+
 def test_a_dead_application_has_one_story_that_begins_with_its_cause() -> None:
     book, moments = hear("node1", KILLED)
     assert list(book.due(moments[-1].at_ms + QUIET_MS - 1)) == []
