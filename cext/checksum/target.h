@@ -35,7 +35,7 @@ struct file_job {
 	struct file_job *next;
 	struct folder *folder;
 	struct meta meta;
-	uint64_t version;
+	uint64_t version; // source_version(): a hash of the source file's inode number, ctime and size
 	struct buffer xattrs;
 	int meta_differs; // the metadata differ, to be reported and mended at the end
 	int is_new;
@@ -97,8 +97,8 @@ struct target {
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
 	int writes;			       // a copying pass, not only a reporting pass
 	int has_changed;
-	int scanned, committed;
-	uint64_t probed;
+	int scanned, committed; // the source has sent all its directories; it has committed its memo
+	uint64_t probed;	// bytes received to measure the link's speed
 };
 
 // A directory for a scanner thread. `sum` and `names` are the source's digest and number of names. `flags`: enum

@@ -84,7 +84,7 @@ static int replace_with_copy(int fd)
 // This process must go on holding it, so that a restarted agent waits until this process can no longer write to the
 // directory. A mapping holds the lock without a descriptor, so each regular file that was open for reading and writing
 // is mapped first, without access. The process can then neither change the file nor unlock it for the agent.
-static int give_up(int fd, int empty)
+static int replace_with_empty(int fd, int empty)
 {
 	struct statfs fs;
 	struct stat st;
@@ -112,7 +112,7 @@ static int give_up_files(const struct confine_config *config)
 		int fd = entry->d_name[0] == '.' ? -1 : atoi(entry->d_name);
 
 		if (fd >= 0 && fd != config->root && fd != config->receiver_folder && fd != empty && fd != dirfd(list))
-			error = give_up(fd, empty);
+			error = replace_with_empty(fd, empty);
 	}
 	if (list)
 		closedir(list);
@@ -138,7 +138,7 @@ struct place { // a path of the host that stays visible in the cage
 	int fd;
 };
 
-static int take_place(struct place *place)
+static int copy_from_host(struct place *place)
 {
 	ssize_t length = readlink(place->path, place->link, sizeof(place->link) - 1);
 
@@ -164,7 +164,7 @@ static int make_path(const char *path)
 	return 0;
 }
 
-static int put_place(const struct place *place)
+static int put_in_cage(const struct place *place)
 {
 	char at[4200];
 	struct stat st;
@@ -204,13 +204,13 @@ static int new_root(const char *readable)
 			error = -E2BIG;
 		else if (length) {
 			memcpy(places[count].path, line, length);
-			error = take_place(&places[count++]);
+			error = copy_from_host(&places[count++]);
 		}
 	}
 	if (!error && mount("farmd", NEW_ROOT, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, SCRATCH))
 		error = -errno;
 	for (int i = 0; !error && i < count; i++)
-		error = places[i].fd < 0 && !*places[i].link ? 0 : put_place(&places[i]);
+		error = places[i].fd < 0 && !*places[i].link ? 0 : put_in_cage(&places[i]);
 	for (int i = 0; i < count; i++)
 		if (places[i].fd > 0)
 			close(places[i].fd);

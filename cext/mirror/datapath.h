@@ -165,14 +165,14 @@ struct mirror {
 	int state, ack_mode;
 	struct transport transport;
 	char ack_bytes[256 * sizeof(struct ack)];
-	size_t ack_have;
+	size_t ack_have;							 // bytes in `ack_bytes`
 	_Atomic uint64_t changes_answered, changes_ns, syncs_answered, syncs_ns; // for the stats; they order nothing
 
 	_Atomic uint64_t disk_reported_ns; // when an event last said that this node's disk fails; orders nothing
 	uint64_t stream_id;		   // a random number, new for each stream
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
-	uint64_t seq;			// the last frame that was sent
-	uint64_t lag_bytes, lag_frames; // sent, and not applied yet
+	uint64_t seq;			// number of the last frame that was sent or queued
+	uint64_t lag_bytes, lag_frames; // sent or queued, and not acknowledged yet
 	uint64_t pinged_ns, heard_ns;	// time of our last ping, and of the peer's last answer
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer's disk is slow, and an event said so
@@ -214,7 +214,8 @@ int event_after_sync(struct mirror *fs, int error);
 int event_after_io(struct mirror *fs, int error);
 // Waits for room in the ring, so that the events of the caller's change are not lost.
 void event_wait_room(struct event_ring *ring);
-// Waits until Python has confirmed event `number`. Both waits also end when mirror_free() closes the ring.
+// Waits until Python has confirmed that event `number` is durable in the activity log. Both waits also end when
+// mirror_free() closes the ring.
 void event_wait(struct event_ring *ring, uint64_t number);
 
 // exclude.c
@@ -237,7 +238,7 @@ enum wait_for { // which changes wait for the peer's answer; must_wait() says in
 };
 struct change {
 	struct frame frame;
-	const char *name, *second;
+	const char *name, *second; // `second`: the new name of a rename, or the target of a symlink
 	const void *data;
 	size_t data_len;
 	struct inode *inode; // frame.fid
@@ -267,6 +268,7 @@ void drop_peer(struct mirror *fs, int code, const char *why);
 // inodes.c
 struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
+// The inode number that programs see: `ino`, made distinct for each directory of the mirror (../parts.h).
 uint64_t inode_ino(int part, uint64_t ino);
 // Keeps writes out of a file while it is copied: a write holds this lock for reading, and so does the removal of the
 // file's name; copy_file_range, fallocate and setattr hold it for writing. 256 locks serve all files.

@@ -197,7 +197,8 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// Reports the file that loses this name, if it is large, has further names, or a rename moves or replaces it. Sets
+// Reports the file that loses this name, if it has further names, or is a regular file that is large or that a rename
+// moves or replaces. Sets
 // `*deep` if it is a directory. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {

@@ -48,7 +48,7 @@ class Image:
     """The image of one mirror: its loop device and its mount. Every method may block."""
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
-        """`name`: the directory's name as a part, if the mirror has several directories."""
+        """`name`: the directory's name in the mirror, if the mirror has several directories."""
         self._directory, self._file = directory, Path(name, IMAGE_FILE)
         self.point = folder / POINT
         """Where the mirror's own file system is mounted."""

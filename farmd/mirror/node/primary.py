@@ -326,7 +326,7 @@ class PrimarySide:
         """Note that a repair of the peer's copy begins or is complete; durable on return."""
         await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
-    async def log_says_everything(self) -> bool:
+    async def must_compare_everything(self) -> bool:
         """Whether the activity log says only "everything", so that both copies must be compared."""
         return bool((await self._data_path().do("log"))["everything"])
 

@@ -116,7 +116,7 @@ class Resync:
         That pass looks at every name, so no fixed limit is enough for every tree.
         """
         self._next_try_s = 0.0
-        """After such a timeout, no comparison begins before this monotonic time. Programs would hardly get to write."""
+        """After such a timeout, no comparison begins before this monotonic time, so that programs get to write."""
         self._target_progress: PassProgress | None = None
         peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
 
@@ -184,14 +184,14 @@ class Resync:
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
         self.last_verify.remind_peer()  # A resync from the log does not mend what a verify has found.
-        if not await primary.log_says_everything():
+        if not await primary.must_compare_everything():
             try:
                 await self._from_log(primary, epoch)
                 return
             except LogWrong as error:
                 _log.warning("%s", error)
-                # The stream that `_from_log` announced was closed unused. Announce another, which is never opened: the
-                # target then expects the unused stream to end. Otherwise it takes that end for a failed comparison.
+                # The stream that `_from_log` announced was closed unused. The target takes a stream's end for a
+                # failure, unless a newer stream was announced. So announce one, and never open it.
                 self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)

@@ -55,7 +55,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """What the arbiter holds: the valid generation and the node that began it."""
+    """What the arbiter holds: the valid generation and the node that wrote it there."""
 
     generation: Generation = BLANK
     holder: NodeId = NOBODY

@@ -60,7 +60,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class BecomeTarget:
-    """From the primary. The target records that its copy is not to be trusted, then answers `TargetReady`."""
+    """From the primary. The target records that its copy is half-synced, then answers `TargetReady`."""
 
     generation: Generation
     plan: Plan

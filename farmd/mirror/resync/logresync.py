@@ -103,7 +103,7 @@ class LogResync:
                 raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
             raise
         with suppress(FarmError):
-            self._link.send(Op.ANSWER)
+            self._link.send(Op.ANSWER)  # From the primary, this means that the resync is over.
             self._link.flush()
         self.result.seconds = round(time.monotonic() - began, 4)
         return self.result
