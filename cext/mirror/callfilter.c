@@ -290,7 +290,7 @@ static void make_filter(struct program *program, const struct parts *copy)
 	// call that is always allowed it caches the verdict.
 	limit_handles(program, copy);
 	limit_socket_pairs(program);
-	// clone3() is refused: its flags are in memory, which a filter cannot read. libc then uses clone().
+	// clone3() gets ENOSYS: its flags are in memory, which a filter cannot read. libc then uses clone().
 	allow_if(program, SYS_clone, 0, BPF_JSET, NAMESPACES);
 	allow_if(program, SYS_unshare, 0, BPF_JEQ, CLONE_FS);
 	allow_if(program, SYS_tgkill, 0, BPF_JEQ, (uint32_t)getpid());

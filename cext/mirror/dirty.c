@@ -198,8 +198,7 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 }
 
 // Reports the file that loses this name, if it has further names, or is a regular file that is large or that a rename
-// moves or replaces. Sets
-// `*deep` if it is a directory. 0 or -errno.
+// moves or replaces. Sets `*deep` if it is a directory. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);

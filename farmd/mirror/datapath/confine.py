@@ -24,7 +24,7 @@ SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl/openssl.cnf", "/proc/sys", "/proc/
 Not all of /proc/self: `exe` and `map_files` lead to Python and its libraries on the host's mounts, which take writes.
 Not all of /etc/ssl: it has the server's private keys.
 """
-_NEW_PIDS = 0x20000000
+_CLONE_NEWPID = 0x20000000
 _LINE_BYTES = 4096
 
 _log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ def start_in_pid_namespace(
 
     def start() -> subprocess.Popen[bytes]:
         try:
-            libc.call("unshare", _NEW_PIDS)
+            libc.call("unshare", _CLONE_NEWPID)
         except OSError as error:
             step = "Mirrors need root; see `sysctl user.max_pid_namespaces`. Containers must allow PID namespaces"
             raise KernelError(

@@ -79,7 +79,7 @@ class BindMounts:
         return ""
 
     def unmount_now(self) -> None:
-        """Unmount all directories at once. Programs that use them are left with a dead file system."""
+        """Unmount all directories at once. Open files there stay usable until the data path ends."""
         for path in self._sources:
             remove_dead(path)
 

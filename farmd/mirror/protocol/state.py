@@ -154,7 +154,7 @@ class MirrorState:
     is_full: bool = False
     """The disk of this copy has no room left."""
     lost_when_full: bool = False
-    """When this primary lost a peer in sync, its own disk was full, too."""
+    """This primary's own disk was full when it lost a peer in sync. See `source.on_space_freed`."""
     disk_failed: bool = False
     """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
     is_disputed: bool = False
@@ -182,7 +182,8 @@ class MirrorState:
     resign_order: Demote | Stop | None = None
     """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
     resign_at_ns: int = FAR_NS
-    """From then on `resigning._resign` waits for no answer. It wakes nobody: each event and tick checks it."""
+    """When a primary that was ordered to resign stops waiting for the answers of peer and arbiter.
+    `next_wakeup_ns` leaves this time out: each event and tick checks it."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
     last_flush: int = 0

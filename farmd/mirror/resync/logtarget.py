@@ -49,7 +49,9 @@ class LogResyncTarget:
         """The primary must not name a path that the patterns in `excluded` match.
 
         The target deletes an excluded path only together with a directory above it.
-        The target calls `on_first_change` before it first changes the copy, and never if the copy is equal already.
+        The target calls `on_first_change` before it first changes the copy.
+
+        An equal copy is not changed, except that stored zeros may become a hole.
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded

@@ -3,10 +3,10 @@
 
 A few times a second the controller is told how long changes and syncs of applications take, and answers with a rate.
 While they take at most `slowdown` times as long as without a resync, the rate rises: by a tenth near that limit, by
-half far below it. It doubles if no application writes. Otherwise the rate falls: the slower the applications are, the
-further it falls. The controller then skips a sample, because data queued at the old rate still delays applications. The
-rate stays between floor and ceiling, so a resync never stands still. It may still not end if applications write faster
-than it sends.
+half far below it. It doubles if no application writes. If applications are slower than that limit, the rate falls: the
+slower they are, the further it falls. The controller then skips a sample, because data queued at the old rate still
+delays applications. The rate stays between floor and ceiling, so a resync never stands still. It may still not end if
+applications write faster than it sends.
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
 the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 RISE, RISE_FAR_BELOW, RISE_IDLE = 1.1, 1.5, 2.0
 """Factors for the rate: while applications are just fast enough, far below their limit, and while nobody writes."""
 FAR_BELOW = 0.3
-"""Applications are far below their limit if they have less than this part of the delay that they may have."""
+"""Applications are far below their limit if their extra latency is less than this part of what `slowdown` allows."""
 LEAST_FALL, MOST_FALL = 0.7, 0.125
 """Factors for the rate while applications are too slow: for its smallest fall, and for its largest."""
 START_BYTES_S = 64 << 20
