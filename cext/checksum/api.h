@@ -45,7 +45,7 @@ struct checksum_options {
 	const char *excluded; // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
 	uint32_t mode;	      // enum checksum_mode. The source ignores mode, reads, resume and probe_bytes
 	uint32_t reads;	      // enum checksum_reads
-	uint32_t threads;
+	uint32_t threads;     // in each of this side's two pools; 0 counts as 1
 	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
 	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says
 	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link

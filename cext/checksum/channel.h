@@ -57,10 +57,10 @@ struct channel {
 	uint64_t
 	    last_heard_ns; // the receiving thread writes it, and sending threads read it; no other access depends on it
 	unsigned char *data; // received, not yet taken
-	size_t first, count;
+	size_t first, count; // where those bytes begin in `data`, and how many they are
 	pthread_t pinger;
 	int pinging, closing;
-	pthread_cond_t closed;
+	pthread_cond_t closed; // wakes `pinger` when `closing` is set
 };
 
 // Greets the peer. `ids` are those of this side's kept and partial memo (memo.h); `theirs` gets the peer's.
@@ -70,12 +70,14 @@ void channel_close(struct channel *channel);
 int channel_send(struct channel *channel, uint8_t type, const struct buffer *body);
 // The frame may wait until more follow: a system call and a wake-up cost more than a small frame.
 int channel_send_lazily(struct channel *channel, uint8_t type, const struct buffer *body);
+// Sends `data` behind `body` without a copy. The two must be split as fields_of() in channel.c expects.
 int channel_send_with(struct channel *channel, uint8_t type, const struct buffer *body, const void *data,
 		      size_t length);
 // Waits for the next frame. Its body is valid until the next call. -1: the run has failed.
 int channel_receive(struct channel *channel, struct frame *frame);
 // Checks the frame at `data`. Returns its size, 0 if it is not complete yet, -1 if it is wrong.
 int64_t frame_parse(const unsigned char *data, size_t length, uint64_t key, uint64_t number, struct frame *frame);
+// The check of the frame at place `number` in the stream. `a` is the payload's fields, and `b` its data.
 uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a, size_t a_length, const void *b,
 		     size_t b_length);
 

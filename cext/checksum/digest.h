@@ -42,6 +42,6 @@ struct digest_stream {
 };
 int digest_begin(struct digest_stream *stream, const struct secret *secret);
 void digest_more(struct digest_stream *stream, const void *data, size_t length);
-struct digest digest_end(struct digest_stream *stream);
+struct digest digest_end(struct digest_stream *stream); // also frees the stream's state
 
 #endif

@@ -7,7 +7,7 @@
 #include "digest.h"
 
 struct hashset {
-	struct digest *slots;
+	struct digest *slots; // the digest 0 marks a free slot, so the set cannot hold it
 	size_t room, count;
 };
 
@@ -17,6 +17,7 @@ static inline struct digest *hashset_home(const struct hashset *set, struct dige
 	return &set->slots[wanted.low & (set->room - 1)];
 }
 
+// The slot that has the digest, or else the free slot for it. `room` must not be 0.
 static inline struct digest *hashset_slot(const struct hashset *set, struct digest wanted)
 {
 	struct digest *at = hashset_home(set, wanted);

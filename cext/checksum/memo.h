@@ -60,12 +60,12 @@ struct memo {
 	struct secret key;  // for this side's stamps
 	int trusted_system; // the file system's ctime is proof, as said above
 	struct memo_set kept, partial;
-	const struct memo_set *believed; // the set that this run uses as proof, or NULL
-	unsigned int attempt, believed_attempts;
-	int64_t before_ns; // only inodes that changed before this go into the memo
-	int fd;		   // the partial memo that is being written
+	const struct memo_set *believed;	 // the set that this run uses as proof, or NULL
+	unsigned int attempt, believed_attempts; // this run's attempt; the last attempt in `believed` that counts
+	int64_t before_ns;			 // only inodes that changed before this go into the memo
+	int fd;					 // the partial memo that is being written
 	pthread_mutex_t lock;
-	unsigned char pending[1 << 16];
+	unsigned char pending[1 << 16]; // stamps that are not written to `fd` yet; under `lock`
 	size_t pending_used;
 };
 

@@ -34,7 +34,7 @@ enum segment_status {
 
 struct entry_message {
 	char name[NAME_BYTES];
-	uint8_t kind, attempt;
+	uint8_t kind, attempt; // enum content_kind; what memo_knows() says at the source
 	struct digest digest;
 	struct meta meta;
 	uint32_t links;
@@ -42,8 +42,8 @@ struct entry_message {
 	// Changes when the source's file changes. The target hands it back in each segment request. It also skips a
 	// file that it found equal at the directory's previous listing, if the version is the same (equal_key()).
 	uint64_t version;
-	char link_text[LINK_BYTES]; // of a symbolic link
-	const unsigned char *xattrs;
+	char link_text[LINK_BYTES];  // of a symbolic link
+	const unsigned char *xattrs; // points into the frame; in the format of xattrs_read()
 	uint32_t xattrs_length;
 };
 
@@ -54,12 +54,12 @@ static inline int skip_code(const struct entry_message *m)
 }
 
 struct segment_request {
-	uint32_t request;
+	uint32_t request; // the number that the answers repeat
 	uint64_t version;
 	uint8_t flags;
 	char path[PATH_BYTES];
 	uint64_t offset, length;
-	const unsigned char *digests;
+	const unsigned char *digests; // `count` digests, one for each block of the target's range
 	uint32_t count;
 };
 

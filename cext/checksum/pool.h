@@ -30,10 +30,10 @@ struct seat { // one thread of a pool
 
 struct pool {
 	pthread_mutex_t lock;
-	pthread_cond_t filled, drained;
+	pthread_cond_t filled, drained; // `filled` wakes the threads; `drained` wakes pool_push() and pool_wait()
 	struct seat seats[THREADS_MAX];
-	unsigned int started, idle, closed;
-	void **items; // a ring
+	unsigned int started, idle, closed; // number of threads; of those that wait for an item; pool_stop() was called
+	void **items;			    // a ring
 	size_t first, count, room;
 	size_t limit;	// a push waits while so many items are in the queue; 0: no limit
 	int last_first; // take the newest item first, which keeps the queue of a tree walk short
@@ -42,6 +42,7 @@ struct pool {
 	size_t under_way; // queued or running
 };
 
+// 0 if at least one thread has started, else -1.
 int pool_start(struct pool *pool, unsigned int threads, size_t limit, int last_first, pool_work work, void *context);
 // Queues the item for `work`. -1 without memory; the item then stays with the caller.
 int pool_push(struct pool *pool, void *item);

@@ -13,7 +13,7 @@
 #include "../steady.h"
 
 #define FRAME_MAX   (1u << 20) // payload of a frame
-#define SEGMENT	    (8u << 20) // bytes of a file that one request compares
+#define SEGMENT	    (8u << 20) // most bytes of a file that one request compares, unless it has SEGMENT_ZEROS
 #define SMALL_FILE  (1u << 20) // contents up to this size are part of the directory's digest
 #define WINDOW	    32u	       // most requests under way
 #define PATH_BYTES  32768u     // the longest path below the directory, its 0 included
@@ -24,7 +24,7 @@
 // Nothing passes while `allowed_bytes` is negative. Guarded by the run's lock.
 struct rate_limiter {
 	double allowed_bytes;
-	uint64_t filled_ns;
+	uint64_t filled_ns; // when `allowed_bytes` was last topped up
 };
 
 struct run {
@@ -52,6 +52,7 @@ int run_fail_by_peer(struct run *run, int code, const char *text);
 int run_failed(const struct run *run);
 // Whether the run has failed, or the caller wants it to end.
 int run_stopping(struct run *run);
+// Counts a finding (enum checksum_finding), and writes it to `report_fd` if there is one. `code`: an errno, or 0.
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name);
 // These wait until the caller's rate limits allow `bytes` more to be sent, or to be read (also from the page cache).
 void run_pace_sending(struct run *run, size_t bytes);

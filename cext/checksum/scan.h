@@ -10,15 +10,15 @@ struct scan {
 	struct run *run;
 	struct memo *memo;
 	const char *folder;
-	uint64_t source_inode; // for memo_folder()
-	struct digest folder_key;
-	int will_write; // this side is the target of a copying pass
+	uint64_t source_inode;	  // for memo_folder()
+	struct digest folder_key; // what memo_folder() gave
+	int will_write;		  // this side is the target of a copying pass
 	// inode_key() of files that scan_stamps() skips; may be NULL
 	const struct hashset *left_out;
 	// results
-	uint64_t inode;	   // of the directory
-	struct digest sum; // the digest of names, metadata, attributes, and the contents of small files
-	uint64_t names;
+	uint64_t inode;	       // of the directory
+	struct digest sum;     // the digest of names, metadata, attributes, and the contents of small files
+	uint64_t names;	       // how many names the directory has, without excluded ones
 	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
 	struct buffer *stamps; // for the memo; the target adds them only if the directory is equal
 	// called for each subdirectory of `folder`; may be NULL
@@ -33,11 +33,11 @@ static inline struct digest inode_key(const struct run *run, uint64_t inode)
 
 // What is known of one name.
 struct examined {
-	uint8_t kind;
+	uint8_t kind;		     // enum content_kind
 	unsigned int attempt;	     // the attempt that noted it in the memo (memo.h); 0: none
 	struct digest digest, stamp; // with CONTENT_SKIP `digest` is the errno
 	char link_text[LINK_BYTES];
-	struct buffer *xattrs;
+	struct buffer *xattrs; // is scratch->more, so the next examine() overwrites it
 };
 
 // Reads an entry, but not the contents that the memo proves unchanged. `all`: reads attributes and a symlink's text

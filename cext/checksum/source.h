@@ -7,10 +7,10 @@
 #include "scan.h"
 
 struct request {
-	uint8_t type;
-	uint32_t number;
+	uint8_t type;	 // FRAME_LIST, FRAME_SEGMENT or FRAME_PROBE
+	uint32_t number; // of a FRAME_LIST; the answers repeat it
 	uint32_t probe_bytes;
-	unsigned char *digests;
+	unsigned char *digests; // owns the memory of segment.digests
 	char folder[PATH_BYTES];
 	struct segment_request segment;
 };
@@ -19,12 +19,13 @@ struct source {
 	struct run run;
 	struct memo memo;
 	struct channel channel;
-	struct pool walkers, servers;
+	struct pool walkers, servers; // walkers scan the tree; servers answer requests
 	uint64_t walk_left; // directories still to be walked. The thread that lowers it to 0 sends FRAME_SCANNED
 	uint32_t requests;  // counts the requests in the queue of `servers`; no other access depends on it
-	int started;
+	int started;	    // FRAME_START has come
 };
 
+// A hash of the entry's inode number, ctime and size.
 uint64_t source_version(const struct secret *secret, const struct entry *entry);
 // Compares one part of a file with the target's digests and sends the blocks that differ.
 void serve_segment(struct source *source, struct request *request, struct scratch *scratch);

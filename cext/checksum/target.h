@@ -16,7 +16,7 @@
 // Directories that must be listed, each once.
 struct todo {
 	char **folders;
-	size_t count, room, next;
+	size_t count, room, next; // `next`: the first folder not asked for yet; those before it are freed
 	struct hashset known;
 };
 
@@ -37,13 +37,13 @@ struct file_job {
 	struct meta meta;
 	uint64_t version; // source_version(): a hash of the source file's inode number, ctime and size
 	struct buffer xattrs;
-	int meta_differs; // the metadata differ, to be reported and mended at the end
-	int is_new;
-	int fd, disk_fd;     // disk_fd: to read past the page cache, or -1
-	uint64_t inode;	     // of the target's file
-	uint64_t at;	     // the next byte to ask for
-	uint64_t most_zeros; // bytes of zeros that one request may cover
-	uint64_t differing;
+	int meta_differs;	 // the metadata differ, to be reported and mended at the end
+	int is_new;		 // this run has made the file, and has reported it already
+	int fd, disk_fd;	 // disk_fd: to read past the page cache, or -1
+	uint64_t inode;		 // of the target's file
+	uint64_t at;		 // the next byte to ask for
+	uint64_t most_zeros;	 // bytes of zeros that one request may cover
+	uint64_t differing;	 // bytes that the source has found to differ so far
 	uint32_t requests;	 // under way
 	int changed, other_size; // the file changed or vanished meanwhile; the two sizes differed
 	int unreadable;		 // the source could not read a part
@@ -56,8 +56,8 @@ struct file_job {
 // The source's list of one directory, while the target takes it in. `self`: the directory's own metadata in that list.
 struct listing {
 	struct folder *folder;
-	int fd; // -1: not opened yet, or this is a reporting pass and the target has no such directory
-	struct hashset seen;
+	int fd; // -1: not opened yet, or `is_mounted_over`, or a reporting pass has found no such directory
+	struct hashset seen; // name_key() of each name in the list so far
 	struct meta self;
 	struct buffer self_xattrs;
 	int have_self;
@@ -67,7 +67,7 @@ struct listing {
 
 // A request under way.
 struct slot {
-	uint32_t number;
+	uint32_t number; // of the request; number % WINDOW is the slot's index
 	int in_use;
 	int asked; // an answer may come. ask() sets this after the other fields; slot_of() reads it before them
 	struct listing *listing;
@@ -80,14 +80,14 @@ struct target {
 	struct run run;
 	struct memo memo;
 	struct channel channel;
-	struct pool scanners, hashers;
-	struct scratch scratch;	    // of the thread that talks to the source
-	pthread_mutex_t lock;	    // guards `todo` while the scanners compare directories
-	struct todo todo, again;    // directories to list in this sweep (`todo`), and in the next (`again`)
-	unsigned int sweep;	    // each sweep lists all of `todo`; then `again` becomes `todo`
-	struct hashset made;	    // directories that this run made; their metadata are not reported
-	struct hashset busy_files;  // inode_key() of files whose contents changed in the final sweep
-	struct hashset equal_files; // equal_key() of large files that the next sweep need not compare
+	struct pool scanners, hashers; // scanners read directories; hashers run hash_segment()
+	struct scratch scratch;	       // of the thread that talks to the source
+	pthread_mutex_t lock;	       // guards `todo` while the scanners compare directories
+	struct todo todo, again;       // directories to list in this sweep (`todo`), and in the next (`again`)
+	unsigned int sweep;	       // each sweep lists all of `todo`; then `again` becomes `todo`
+	struct hashset made;	       // directories that this run made; their metadata are not reported
+	struct hashset busy_files;     // inode_key() of files whose contents changed in the final sweep
+	struct hashset equal_files;    // equal_key() of large files that the next sweep need not compare
 	// One table for each directory of a mirror of several (a *part*: ../parts.h), because two file systems may use
 	// the same inode number.
 	struct links links[1 + PARTS_MAX];
@@ -96,9 +96,9 @@ struct target {
 	uint32_t next_number;
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
 	int writes;			       // a copying pass, not only a reporting pass
-	int has_changed;
-	int scanned, committed; // the source has sent all its directories; it has committed its memo
-	uint64_t probed;	// bytes received to measure the link's speed
+	int has_changed;		       // before_change() has dealt with `before_path`
+	int scanned, committed;		       // the source has sent all its directories; it has committed its memo
+	uint64_t probed;		       // bytes received to measure the link's speed
 };
 
 // A directory for a scanner thread. `sum` and `names` are the source's digest and number of names. `flags`: enum
@@ -112,8 +112,9 @@ struct scan_job {
 };
 
 // folders.c
-int todo_add(struct todo *todo, const char *folder);
+int todo_add(struct todo *todo, const char *folder); // 1: added; 0: known already; -1: no memory
 void todo_free(struct todo *todo);
+// run_fail() with the text "<doing> <folder>/<name> failed: <reason>".
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
 // Queues a directory to be listed in this sweep. -1: the run has failed.
 int must_list(struct target *target, const char *folder);
@@ -167,7 +168,8 @@ struct links *links_of(struct target *target, const struct listing *listing);
 // `inode` is 0 if a reporting pass found no copy.
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 	       uint64_t inode);
-int meta_same(const struct meta *a, const struct meta *b);
+int meta_same(const struct meta *a, const struct meta *b); // compares only mode, owner, group and mtime
+// Puts the answer into `*same`. 0, or -1 and errno. `fd` and `name` are as for xattrs_read().
 int xattrs_same(struct target *target, int fd, const char *name, const struct entry_message *wanted, int *same);
 
 // reconcile.c: makes one name like the source's
@@ -178,17 +180,20 @@ int remove_entry(struct target *target, struct listing *listing, const struct en
 struct listing *listing_begin(struct target *target, const char *path);
 int listing_entry(struct target *target, struct listing *listing, const struct entry_message *wanted);
 // Deletes what the source does not have, and gives the directory its own metadata.
-// `error`: why the source could not list the directory, if `flags` say so.
+// `error`: why the source could not list the directory, if `flags` say so. Frees `listing` if it returns 0.
 int listing_end(struct target *target, struct listing *listing, uint8_t flags, int error);
 void listing_free(struct listing *listing);
 
 // contents.c: makes the contents of files equal
+// Queues a file to be compared, unless the previous sweep made it equal. If `mine` is NULL, only counts its bytes.
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	      const struct entry *mine, int is_new, int meta_differs);
 // Asks for the next part of the oldest job, in `slot`. 1: the request is sent, or a hasher thread will send it. 0: the
 // job has ended without a request. -1: the run has failed.
 int job_ask(struct target *target, struct slot *slot);
+// Hashes the range of the slot `item`, and sends its request.
 void hash_segment(void *context, void *item, struct scratch *scratch);
+// These three take FRAME_BLOCKS, FRAME_ZEROS and FRAME_SEGMENT_END. -1: the run has failed.
 int contents_blocks(struct target *target, struct slot *slot, struct reader *body);
 int contents_zeros(struct target *target, struct slot *slot, struct reader *body);
 int contents_end(struct target *target, struct slot *slot, struct reader *body);

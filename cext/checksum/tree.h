@@ -70,6 +70,7 @@ int path_join(char to[PATH_BYTES], const char *folder, const char *name);
 // the disk lacks. Where a file system cannot read past its cache, nothing changes.
 void read_past_cache(int fd);
 // The digest of a file of `size` bytes. 0; 1 if its size has changed meanwhile; -1 and errno.
+// `io` is a buffer of IO_SIZE bytes.
 int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned char *io, struct digest *digest);
 
 // xattrs.c
@@ -78,6 +79,7 @@ int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned cha
 int xattrs_read(int fd, const char *name, struct buffer *to);
 // A digest of the attributes. It does not depend on the order in which the file system lists them.
 struct digest xattrs_digest(const struct secret *secret, const struct buffer *xattrs);
+// Whether bytes from a peer have the format of xattrs_read().
 int xattrs_are_good(const unsigned char *data, size_t length);
 // Makes the attributes of the inode behind an O_PATH descriptor equal to `wanted`. -1 and errno.
 int xattrs_write(int fd, const struct buffer *wanted);

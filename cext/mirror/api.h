@@ -5,6 +5,8 @@
 
 #include <stdint.h>
 
+// What waits for the peer. strict: writes, renames and syncs. barrier: renames and syncs. async: nothing. In each mode
+// changes also wait while the peer is too far behind: see must_wait() in stream.c.
 enum mirror_ack_mode {
 	MIRROR_STRICT,
 	MIRROR_BARRIER,
@@ -73,7 +75,7 @@ struct mirror_config {
 struct mirror_stats {
 	int state;
 	uint64_t requests;   // of the kernel
-	uint64_t lag_bytes;  // sent to the peer, and not applied there yet
+	uint64_t lag_bytes;  // sent or queued for the peer, and not acknowledged yet
 	uint64_t lag_frames; // the same in frames
 	uint64_t waiting;    // operations that wait for the peer
 	uint64_t stalls;     // how often changes waited long for the peer
@@ -89,7 +91,7 @@ struct mirror_tls_config {
 	const char *key;
 	const char *authority;
 	const char *peer_name; // the name that the peer's certificate must carry
-	int server;
+	int server;	       // not 0: this node is the server in the handshake
 	uint32_t timeout_ms;
 };
 
@@ -125,12 +127,14 @@ int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms);
 // Treats the peer as lost. The event's text is "detached": by that word the agent knows that it ended the stream
 // itself.
 void mirror_detach(struct mirror *fs);
-int mirror_event_fd(struct mirror *fs);
+int mirror_event_fd(struct mirror *fs); // readable when events wait
+// Takes at most `room` events, and does not wait for any. Returns how many, or -errno.
 int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room);
 // Starts a checkpoint and syncs this node's disk; MIRROR_EVENT_CHECKPOINT follows when the peer's is synced, too. The
 // thread that confirms events must not call this. Else: 1. This call waits for a change that is under way. 2. That
 // change waits for the same thread to confirm its event.
 int mirror_checkpoint(struct mirror *fs);
+// Says that the activity log has all events up to `number` durably. The changes that wait for them go on.
 void mirror_confirm(struct mirror *fs, uint64_t number);
 // Makes the data path report every extent again. MIRROR_EVENT_REPORTING_AGAIN gives the moment, between two changes,
 // from which it does. The thread that confirms events must not call this either.
@@ -167,12 +171,12 @@ int mirror_remove_attribute(int fd, const char *name);
 int mirror_make_directory(int parent, const char *name);
 
 struct receiver_config {
-	int backing;
-	int fd;
+	int backing; // directory fd of this node's copy
+	int fd;	     // the socket to the primary
 	struct mirror_tls *tls;
 	int stop_fd; // if this is readable, the receiver ends when it next waits for frames or for room
 	uint64_t stream_id;
-	uint64_t epoch;
+	uint64_t epoch;	      // a frame with another epoch ends the stream
 	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
 	int receiver_folder;  // folder with the files "untrusted" and "before" (syncs.c); or -1
 };

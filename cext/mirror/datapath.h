@@ -67,7 +67,7 @@ struct inode {
 	// write without a system call. It is set before the kernel learns of the inode, and cleared before an attribute
 	// changes. do_getxattr() loads it; no other access depends on it.
 	atomic_bool has_no_capability;
-	bool excluded;
+	bool excluded;		     // not replicated. A file with both kinds of names has two inodes
 	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
 	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
 	bool measured;		     // measure_file() has set `large`
@@ -82,8 +82,8 @@ struct pending {
 	uint64_t seq;
 	uint64_t since_ns;   // when the frame was queued; in `syncs`: when the peer said that it has the frame
 	uint64_t checkpoint; // in a checkpoint's frame: number of the last event that it covers; else 0
-	uint32_t bytes;
-	bool durable; // done only when the peer's disk has it
+	uint32_t bytes;	     // of the frame with its header: its share of fs->lag_bytes
+	bool durable;	     // done only when the peer's disk has it
 };
 
 struct worker;
@@ -91,25 +91,25 @@ struct worker;
 // A request of the kernel whose reply waits for the local file system, and perhaps for the peer.
 struct op {
 	struct pending pending; // inside the op, so that waiting needs no allocation, which could fail
-	uint64_t unique;
+	uint64_t unique;	// the kernel's number of the request
 	int device;
 	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
 	// threads have written.
 	atomic_int waits;
 	atomic_int error;    // -errno of the first step that failed. Stored before that step lowers `waits`
-	struct inode *entry; // the inode in the reply; if the reply fails, op_done() uncounts its look-up
+	struct inode *entry; // the inode in the reply; if the op or its reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
 	// A last step of a change, or NULL. change_run() calls it without changes_lock, so that a freeze need not wait
 	// for it. 0 or -errno.
 	int (*last_step)(struct worker *worker, struct op *op);
-	bool sync;
-	uint32_t size;
+	bool sync;     // the stats count it as a sync, not as a change
+	uint32_t size; // bytes used in `reply`
 	char reply[sizeof(struct fuse_entry_out) + sizeof(struct fuse_open_out)];
 };
 
 struct chunk { // bytes of frames that are not sent yet
 	struct chunk *next;
-	size_t room, size, done;
+	size_t room, size, done; // bytes of `data`: allocated, filled, sent
 	char data[];
 };
 
@@ -121,8 +121,10 @@ struct writing { // a write that a worker is sending and making
 
 struct event_ring {
 	pthread_mutex_t lock;
-	int fd;
-	pthread_cond_t wake; // something was confirmed
+	int fd;		     // an eventfd that wakes Python
+	pthread_cond_t wake; // events were taken or confirmed, or the ring was closed
+	// `head` and `tail` count the slots filled and taken. `number` is that of the newest event. Python has
+	// confirmed all events up to `confirmed`.
 	uint64_t head, tail, number, confirmed;
 	uint64_t last_to_confirm; // number of the last event that must be confirmed
 	bool closed;
@@ -132,7 +134,7 @@ struct event_ring {
 struct mirror {
 	struct mirror_config config;
 	char *mount_point;
-	char *patterns;
+	char *patterns; // a copy of config.excluded; "" if there is none
 	int root_fd, device, workers;
 	int devices[MAX_WORKERS]; // each worker's own descriptor of the mount
 	struct parts parts;
@@ -147,11 +149,11 @@ struct mirror {
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
 	struct inode *root, **table;
 	uint64_t inode_count, next_fid;
-	uint64_t named;	       // inodes with a name; under stream_lock
-	atomic_int open_paths; // inodes that keep a descriptor; compared with a soft limit, orders nothing
-	int open_limit;
-	pthread_rwlock_t stripes[STRIPES];
-	pthread_mutex_t writings_lock; // guards `writings`
+	uint64_t named;			   // inodes with a name; under stream_lock
+	atomic_int open_paths;		   // inodes that keep a descriptor; compared with a soft limit, orders nothing
+	int open_limit;			   // the soft limit for `open_paths`: see OPEN_PATHS in inodes.c
+	pthread_rwlock_t stripes[STRIPES]; // see inode_stripe()
+	pthread_mutex_t writings_lock;	   // guards `writings`
 	pthread_cond_t writings_wake;
 	struct writing *writings;
 	// Each change holds this for reading, from its event until its frame is sent. So no change is under way while a
@@ -160,6 +162,7 @@ struct mirror {
 
 	// Guards the fields below, except the atomics, `ack_bytes`, `ack_have` and `events`.
 	pthread_mutex_t stream_lock;
+	// These wake peer_sender(), mirror_await_acks(), and the changes that wait for a thaw.
 	pthread_cond_t stream_wake, idle_wake, thaw_wake;
 	bool frozen; // no change begins: see mirror_freeze
 	int state, ack_mode;
@@ -175,11 +178,11 @@ struct mirror {
 	uint64_t lag_bytes, lag_frames; // sent or queued, and not acknowledged yet
 	uint64_t pinged_ns, heard_ns;	// time of our last ping, and of the peer's last answer
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
-	bool slow;			// the peer's disk is slow, and an event said so
+	bool slow;			// the peer has been busy or silent for over half of `peer_ms`
 	bool full;			// the peer's disk is full, and an event said so
 	uint64_t full_ns;		// when the peer first reported its full disk
 	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second
-	bool sender_on, ack_thread_on;
+	bool sender_on, ack_thread_on;	// the thread was started, and is not joined yet
 	struct chunk *queue, *queue_last;
 	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
 	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk
@@ -206,6 +209,7 @@ struct worker {
 int events_start(struct event_ring *ring);
 void events_free(struct event_ring *ring);
 uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // returns the event's number
+// event_put() for an event that has only a code and a text.
 void event_say(struct mirror *fs, int kind, int code, const char *text);
 // The next two functions return `error`. They tell Python if `error` means that this node's disk fails.
 // For the result of a sync:
@@ -225,6 +229,7 @@ bool excluded_below(struct mirror *fs, struct inode *parent, const char *name);
 
 // tree.c: names as of the last frame in the stream. stream_lock held.
 struct inode *tree_find(struct mirror *fs, struct inode *parent, const char *name);
+// Replaces the inode's name. Another inode that has this name loses it.
 void tree_name(struct mirror *fs, struct inode *inode, struct inode *parent, const char *name);
 void tree_unname(struct mirror *fs, struct inode *inode);
 
@@ -246,8 +251,9 @@ struct change {
 	bool makes;	     // this frame makes `other`
 	struct op *op;
 	enum wait_for wait;
-	uint64_t checkpoint;
+	uint64_t checkpoint; // as in struct pending
 };
+// Sends the change if there is a peer and the inode is not excluded. May delay the reply of `change->op`, or fail it.
 void stream_change(struct mirror *fs, struct change *change);
 // Whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its fid.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
@@ -256,7 +262,7 @@ void stream_change_locked(struct mirror *fs, struct change *change);
 // Sends the inode's fid with its directory and name, unless the peer knows that fid already. Call this before sending a
 // frame that takes the name away.
 void stream_bind(struct mirror *fs, struct inode *inode);
-void stream_unbind(struct mirror *fs, struct inode *inode);
+void stream_unbind(struct mirror *fs, struct inode *inode); // lets the peer forget the fid
 void stream_ping(struct mirror *fs);
 void stream_push(struct mirror *fs); // sends from the queue what the socket takes
 void stream_drop_queue(struct mirror *fs);
@@ -266,6 +272,7 @@ bool stream_idle(struct mirror *fs); // the peer has acknowledged everything
 void drop_peer(struct mirror *fs, int code, const char *why);
 
 // inodes.c
+// These two convert between an inode and its FUSE node id.
 struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
 // The inode number that programs see: `ino`, made distinct for each directory of the mirror (../parts.h).
@@ -299,8 +306,8 @@ int inodes_start(struct mirror *fs);
 void inodes_free(struct mirror *fs);
 
 // times.c: modification times are sent at fsync and once a second
-void times_note(struct mirror *fs, struct inode *inode);
-void times_send(struct mirror *fs, struct inode *inode);
+void times_note(struct mirror *fs, struct inode *inode); // lists the inode, if the peer needs its time
+void times_send(struct mirror *fs, struct inode *inode); // only if the inode is listed
 // Sends the times of up to 65,536 inodes: more than programs can change between two calls, a second apart.
 void times_send_all(struct mirror *fs);
 // The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time, and frees the
@@ -308,7 +315,7 @@ void times_send_all(struct mirror *fs);
 void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count);
 
 // op.c
-struct op *op_new(struct worker *worker);
+struct op *op_new(struct worker *worker); // the caller owes one op_done(). NULL: no memory
 // One of the things for which the reply waits is done, or failed with `error`. The last call replies and frees the op.
 void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
@@ -344,10 +351,11 @@ bool change_run(struct worker *worker, const struct change_plan *plan);
 void change_names(struct worker *worker, change_maker *make, void *context);
 
 // peer.c
-void *peer_sender(void *fs);
-void *peer_acks(void *fs);
-void *peer_clock(void *fs);
-struct pending *peer_take_pending(struct mirror *fs); // stream_lock held
+void *peer_sender(void *fs); // thread of one stream: sends the queue
+void *peer_acks(void *fs);   // thread of one stream: reads acknowledgements
+void *peer_clock(void *fs);  // thread of the mount: pings, drops a silent or slow peer, sends times
+struct pending *peer_take_pending(struct mirror *fs); // takes all out of `syncs` and `first`. stream_lock held
+// Calls op_done() for the list's operations, and frees its other items. The caller must not hold stream_lock.
 void peer_finish(struct mirror *fs, struct pending *list, int error);
 
 // names.c
@@ -377,10 +385,10 @@ int device_mount(struct mirror *fs, char *error, int error_size);
 void *device_worker(void *worker);
 // Unmounts this file system, but never another mount at the same path. 0 or -errno.
 int device_unmount(struct mirror *fs, int flags);
-void device_abort(struct mirror *fs);
+void device_abort(struct mirror *fs); // unmounts by force: requests under way fail
 // Ends the workers, even if the mount lives on: another mount namespace, a container's for example, may have a copy.
 void device_leave(struct mirror *fs);
 #define WAKE_SIGNAL (SIGRTMIN + 4)
-int device_clone(struct mirror *fs);
+int device_clone(struct mirror *fs); // a descriptor of the mount for one worker, or -errno
 
 #endif

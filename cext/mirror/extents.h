@@ -10,8 +10,8 @@ struct extent_word {
 	uint64_t number, bits; // bit i is extent 64 * number + i; no bits: a free slot
 };
 
-struct extent_set { // all zero: empty
-	struct extent_word *words;
+struct extent_set {		   // all zero: empty
+	struct extent_word *words; // a hash table with `room` slots
 	uint32_t room, used;
 };
 

@@ -54,6 +54,7 @@ int inode_link(int fd, int dir, const char *name);
 
 // The next inode_make() of this thread is for this user. The thread keeps its capabilities (see inode_thread_start).
 void inode_act_as(uid_t uid, gid_t gid, mode_t umask);
+// Gives this thread its own umask, and lets it keep its capabilities when it acts as another user.
 int inode_thread_start(void);
 // Makes an inode with the system call of `op` (wire.h). `*fd` gets the open file of WIRE_CREATE and WIRE_TMPFILE.
 int inode_make(int dir, int op, const char *name, const char *target, uint32_t mode, uint32_t rdev, int *fd);

@@ -35,14 +35,14 @@ struct sync_job { // an fsync that must be done
 	struct sync_job *next;
 	uint64_t seq, fid;
 	int fd;
-	int op;
+	int op; // WIRE_SYNC or WIRE_SYNCFS
 	bool data_only;
 };
 
 struct intake { // the part of the stream that is in memory
 	char *buffer;
 	size_t start, end; // received, but not applied yet
-	size_t unacked;	   // bytes applied since the last ack
+	size_t unacked;	   // payload bytes applied since acknowledge() ran, plus FRAME_COST for each frame
 	bool ack_wanted;   // the primary waits for an ack
 };
 
@@ -60,13 +60,13 @@ struct receiver {
 	    acked; // the primary was told that all up to this frame is applied; no other access depends on it
 	pthread_mutex_t send_lock; // acks come from several threads
 	atomic_uint acks_sent;	   // send_alive() stays quiet while this count rises; no other access depends on it
-	pthread_t alive;
+	pthread_t alive;	   // runs send_alive()
 	// For threads.c and syncs.c, guarded by threads_lock:
 	pthread_mutex_t threads_lock;
-	pthread_cond_t threads_wake, end_wake;
+	pthread_cond_t threads_wake, end_wake; // `end_wake` wakes only the thread `alive`
 	struct sync_job *jobs, **jobs_end;
-	int job_count, idle;
-	bool reading, ended;
+	int job_count, idle; // `idle`: threads that wait for work
+	bool reading, ended; // a thread has the turn to read the stream; the stream is over
 	pthread_t helpers[HELPERS];
 	int helper_count, helpers_ready, helper_error;
 };
@@ -81,6 +81,7 @@ void fid_drop(struct receiver *receiver, uint64_t fid);
 void fid_close(struct receiver *receiver, struct bound_inode *inode); // from now on it is opened by its handle
 // A descriptor for one operation, or -errno. fid_put() gives it back.
 int fid_get(struct receiver *receiver, struct bound_inode *inode);
+// The same, open for reading and writing. -EINVAL unless the inode is a regular file.
 int fid_get_data(struct receiver *receiver, struct bound_inode *inode);
 void fid_put(struct bound_inode *inode, int fd);
 
@@ -101,6 +102,7 @@ int note_change(struct receiver *receiver);
 // covers it. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);
 struct sync_job *sync_next(struct receiver *receiver); // threads_lock held; the queue must not be empty
+// Does the sync, tells the primary the result, and frees the job.
 void sync_finish(struct receiver *receiver, struct sync_job *job);
 // Does the oldest fsync if the queue is too long. Returns whether it did.
 bool sync_if_behind(struct receiver *receiver);
@@ -118,7 +120,7 @@ bool receiver_take_in(struct receiver *receiver);
 int apply_when_unpaused(struct receiver *receiver, int (*apply)(struct receiver *, struct intake *));
 // Calls `wait` from inside `apply`, and lets a pause begin meanwhile. Returns its result when that pause is over.
 bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *));
-// To be called after a file's contents have changed.
+// Notes for receiver_written() that this range of some file has changed.
 void note_written(uint64_t offset, uint64_t length);
 
 // threads.c

@@ -17,6 +17,7 @@ struct transport {
 	struct mirror_tls *tls; // NULL: plain
 };
 
+// Makes the socket non-blocking, and sets its buffer sizes and TCP options.
 void transport_prepare(int fd);
 // Bytes taken, 0 if there is no room now, -errno if the peer is gone.
 ssize_t transport_send(struct transport *transport, const struct iovec *parts, int count);

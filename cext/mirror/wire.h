@@ -56,10 +56,10 @@ struct frame {
 	uint32_t magic;
 	uint16_t op;
 	uint16_t flags;
-	uint64_t seq; // 1, 2, 3, ... in one stream
-	uint64_t epoch;
+	uint64_t seq;	// 1, 2, 3, ... in one stream
+	uint64_t epoch; // of the primary's generation; wire_check() refuses any other
 	uint64_t fid;
-	uint64_t other;
+	uint64_t other; // a second fid: see enum wire_op
 	uint64_t offset;
 	uint64_t length;
 	uint64_t source;
@@ -97,7 +97,7 @@ struct ack {
 	uint32_t magic;
 	uint16_t kind;
 	uint16_t op;
-	int32_t code;
+	int32_t code; // a positive errno, or 0
 	uint32_t unused;
 	uint64_t seq;
 	uint64_t sum;
