@@ -138,9 +138,12 @@ class AnswerWatch:
     def _of_vips(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
         there = places()
         for vip in (vip for vip in config.host_vips if vip in there):
-            if way(vip) is not KernelWay.LOCAL:
+            if (inward := way(vip)) is not KernelWay.LOCAL:
                 text = f"the kernel has no local route for VIP {vip}, so its clients get no answer from this node"
-                yield AnswerFault(text, "See `ip rule` and `ip route show table local`", unrouted=vip)
+                step = "See `ip rule` and `ip route show table local`"
+                if inward is KernelWay.OTHER:  # A fault of its own, so farmd mends again when the blackhole has gone.
+                    step += ", and remove what drops packets for the VIP"
+                yield AnswerFault(text, step, is_sure=config.filters, unrouted=vip)
                 continue
             beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 1))
             near, far = way(next(one for one in beside if one not in there), vip), way(_FAR[vip.version], vip)

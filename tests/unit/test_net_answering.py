@@ -301,7 +301,7 @@ def test_a_vip_is_put_on_lo_anew_only_once_if_that_does_not_help(kept: KeptHost)
     kept.host.ip("rule del pref 0")
     kept.host.ip(f"rule add pref 1 to {VIPS[0]} prohibit")
     serves, problems = kept.after(7)
-    assert (serves, "no local route for VIP 10.1.0.100" in problems) == (True, True)
+    assert (serves, "no local route for VIP 10.1.0.100" in problems) == (False, True)
     assert [call.args[0] for call in kept.tell.mock_calls] == ["host.mended", "host.trouble"]
 
 
@@ -326,3 +326,13 @@ def test_a_route_that_is_lost_while_no_farmd_runs_is_missed(kept: KeptHost) -> N
     kept.host.ip("route del default")
     kept.restart()
     assert not kept.after(7)[0]
+
+
+def test_a_node_hands_over_while_a_blackhole_replaces_the_local_route_of_a_vip(kept: KeptHost) -> None:
+    kept.start()
+    kept.host.ip(f"route replace blackhole {VIPS[0]} table local")
+    serves, problems = kept.after(7)
+    assert (serves, "no local route" in problems) == (False, True)
+    kept.host.ip(f"route flush {VIPS[0]} table local")
+    assert kept.after(7) == (True, "")
+    assert kept.answers(VIPS[0])
