@@ -145,8 +145,9 @@ class AnswerWatch:
                     step += ", and remove what drops packets for the VIP"
                 yield AnswerFault(text, step, is_sure=config.filters, unrouted=vip)
                 continue
-            beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 1))
-            near, far = way(next(one for one in beside if one not in there), vip), way(_FAR[vip.version], vip)
+            beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 2))
+            nearby = (way(one, vip) for one in beside if one not in there)
+            near, far = next(nearby), way(_FAR[vip.version], vip)
             if near is KernelWay.NEIGHBOUR:
                 self._had_neighbours.add(vip)
             if far not in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
@@ -161,6 +162,10 @@ class AnswerWatch:
                 yield AnswerFault(text, step, is_sure=config.filters and not knows_a_router(vip.version))
             elif far is KernelWay.NONE and vip in self._had_router:
                 yield _without_default_route(config, vip.version)
+            elif vip in self._had_neighbours and near is KernelWay.OTHER is next(nearby):  # One host may be banned.
+                text = f"a route or rule drops this node's answers to clients in the network of VIP {vip}"
+                step = f"Find it by `ip -{vip.version} route` and `ip -{vip.version} rule`, and remove it"
+                yield AnswerFault(text, step + _or_forget(config))
 
     def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
         """Whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""

@@ -336,3 +336,13 @@ def test_a_node_hands_over_while_a_blackhole_replaces_the_local_route_of_a_vip(k
     kept.host.ip(f"route flush {VIPS[0]} table local")
     assert kept.after(7) == (True, "")
     assert kept.answers(VIPS[0])
+
+
+@pytest.mark.parametrize(("dropped", "is_told"), [("fd01::/64", True), ("10.1.0.0/25", True), ("10.1.0.101", False)])
+def test_a_blackhole_for_a_vips_network_is_told_but_not_for_a_host(kept: KeptHost, dropped: str, is_told: bool) -> None:
+    kept.start()
+    kept.host.ip(f"route add blackhole {dropped} metric 1")
+    serves, problems = kept.after(7)
+    assert (serves, "drops this node's answers" in problems) == (True, is_told)
+    kept.host.ip(f"route del blackhole {dropped} metric 1")
+    assert kept.after(1) == (True, "")
