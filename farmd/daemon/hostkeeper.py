@@ -105,6 +105,7 @@ class HostKeeper(Part):
         self._engine_knows = False
         """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
         self._impostors = Offenders[str](_SHOWN_S)
+        self._told_impostors = Offenders[str](_SHOWN_S)
         self._moves = Offenders[str](_SHOWN_S)
 
     async def run(self) -> None:
@@ -184,7 +185,10 @@ class HostKeeper(Part):
         if self._filter is not None:
             await asyncio.to_thread(self._filter.follow, config, self._hash_key, tuple(self._facts.values()))
         await self._engine.move(mac)
-        self._config = self._rivals.config = config
+        self._config = config
+        self._rivals.move(config)
+        if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
+            self._impostors = Offenders[str](_SHOWN_S)
         reach.note(config)
         text = next(iter(self._impostor_texts()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
@@ -221,7 +225,8 @@ class HostKeeper(Part):
     async def _look(self) -> None:
         await self._stay_reachable()
         for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
-            if self._impostors.see(who):
+            self._impostors.see(who)
+            if self._told_impostors.see(who):
                 self._tell("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
         for _ in range(_TRIES):
             picture = await asyncio.to_thread(self._picture)

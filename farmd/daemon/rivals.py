@@ -76,6 +76,13 @@ class Rivals:
         self.seen = Offenders[claims.Claim](_BELIEVED_S)
         self._doubtful: dict[claims.Claim, float] = {}
         """Claims that VIPs are at the virtual MAC that is not used now, and when they were heard first."""
+        self._settled_s = 0.0
+        """When all nodes will have followed the last move."""
+
+    def move(self, config: FarmConfig) -> None:
+        """The VIPs are at the virtual MAC of `config` now. Around a move, the nodes themselves announce both MACs."""
+        self.config, self._settled_s = config, monotonic() + _MOVE_S
+        self._doubtful.clear()
 
     def listen(self, names: Sequence[str], links: Iterable[InterfaceFacts]) -> None:
         """Listen on the interfaces `names` for hosts that claim a VIP. `links` describes all interfaces."""
@@ -157,7 +164,7 @@ class Rivals:
         """
         now_s, other = monotonic(), self.config.spare_mac
         for claim in found:
-            if claim[1] == other:
+            if claim[1] == other and now_s >= self._settled_s:
                 self._doubtful.setdefault(claim, now_s)
         ripe = {claim for claim, at_s in self._doubtful.items() if now_s - at_s > _MOVE_S}
         for claim in ripe:

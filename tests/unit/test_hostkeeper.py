@@ -218,3 +218,23 @@ def test_a_deaf_node_names_every_way_out() -> None:
 
     for way in ("farmctl rollback", 'virtual_mac = "02:fa:12:00:00:03"', 'delivery = "directed"'):
         assert way in problem["next_step"]
+
+
+def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    now_s, config = 100.0, farms.config(tmp_path)
+    monkeypatch.setattr(rivals, "monotonic", lambda: now_s)
+    assert config.spare_mac is not None
+    keeper = HostKeeper(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
+    keeper._reach = wire = MagicMock(is_quiet=False, is_lost=False)
+    claim = {(farms.VIP4, config.spare_mac)}
+    keeper._impostors.see("10.0.0.9")
+    keeper._rivals._believe({*claim})  # A peer moves first.
+    for mac, problems in ((config.spare_mac, 1), (config.virtual_mac, 0)):
+        wire.look.return_value = mac
+        asyncio.run(keeper._stay_reachable())
+        assert len(asyncio.run(keeper.show()).problems) == problems
+    keeper._rivals._believe({*claim})  # A peer moves back last.
+    now_s += 6
+    assert keeper._rivals._believe({*claim}) == set()
+    now_s += 6
+    assert keeper._rivals._believe(set()) == claim, "a claim long after the move counts"
