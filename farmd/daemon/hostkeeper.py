@@ -17,6 +17,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.phrases import listed
 from farmd.base.waiting import readable, to_next
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.health import named
@@ -26,6 +27,7 @@ from farmd.daemon.rivals import Offenders, Rivals
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.daemon.unservedrules import UnservedRules
 from farmd.filter.control import Filter
+from farmd.filter.routes import duplicate_macs
 from farmd.host import impostor, interfaces, reach, setup, solicited, watch
 from farmd.host.answering import AnswerWatch
 from farmd.host.listeners import Listener
@@ -138,6 +140,9 @@ class HostKeeper(Part):
             why = self._nothing_on(silent) if rule in silent else theft or rival
             services.append(ServiceData(rule=rule.name, served=not why, why=why))
         found = [(self._isolation, self._remedy)] if self._isolation else []
+        for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
+            text = f"{listed(nodes)} have the same MAC address {mac.hex(':')}, so some clients get no answer"
+            found.append((text, "Give each of them a MAC address of its own: a cloned machine may keep the original's"))
         found += [(fault.text, fault.remedy) for fault in self._answers.faults]
         found += [(self._rivals.sentence(rival), self._rivals.next_step(rival)) for rival in rivals]
         found += [(self._nothing_on(untold), START)] if untold else []

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -46,8 +47,12 @@ class KernelRoutes:
 
     def macs_of(self, node: NodeId) -> set[bytes]:
         """Where `node` is known to be, on any of our interfaces."""
-        starts = (8 * (place * MAX_NODES + node) for place in range(_INTERFACES))
-        return {bytes(self._macs[at : at + 6]) for at in starts} - {bytes(6)}
+        return {self.mac_at(place, node) for place in range(_INTERFACES)} - {bytes(6)}
+
+    def mac_at(self, place: int, node: NodeId) -> bytes:
+        """What `write_mac` has written."""
+        at = 8 * (place * MAX_NODES + node)
+        return bytes(self._macs[at : at + 6])
 
     def close(self) -> None:
         """Let go of the filter, which goes on as it is."""
@@ -64,3 +69,18 @@ def peer_macs(config: FarmConfig) -> set[bytes]:
         with suppress(KernelError), closing(KernelRoutes(config.pin_dir)) as routes:  # Without a filter none is known.
             return {mac for node in config.nodes if node != config.me for mac in routes.macs_of(node.id)}
     return set()
+
+
+def duplicate_macs(config: FarmConfig, own: Mapping[str, bytes]) -> dict[bytes, list[str]]:
+    """The MAC addresses that several nodes of a directed farm have on one network, with those nodes' names.
+
+    `own` has this node's address for each interface.
+    """
+    names: dict[tuple[int, bytes], list[str]] = {}
+    if config.delivery is Delivery.DIRECTED:
+        with suppress(KernelError), closing(KernelRoutes(config.pin_dir)) as routes:
+            for place, interface in enumerate(config.interfaces):
+                for node in config.nodes:
+                    mac = own.get(interface, b"") if node == config.me else routes.mac_at(place, node.id)
+                    names.setdefault((place, mac), []).append(node.name)
+    return {mac: nodes for (_, mac), nodes in names.items() if any(mac) and len(nodes) > 1}

@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock, MagicMock, call
 import pytest
 
 from farmd.cluster.engine.report import EngineReport
+from farmd.config.farmconfig import Delivery
 from farmd.daemon import rivals, unservedrules
 from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.rivals import Offenders, Rivals
@@ -238,3 +239,16 @@ def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatc
     assert keeper._rivals._believe({*claim}) == set()
     now_s += 6
     assert keeper._rivals._believe(set()) == claim, "a claim long after the move counts"
+
+
+def test_nodes_with_the_same_mac_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    config, routes = replace(farms.config(tmp_path), delivery=Delivery.DIRECTED), MagicMock()
+    monkeypatch.setattr("farmd.filter.routes.KernelRoutes", lambda _: routes)
+    keeper = HostKeeper(config, bytes(16), None, (), AsyncMock(), list, MagicMock())
+    routes.mac_at.return_value = bytes(6)
+    assert not asyncio.run(keeper.show()).problems, "unknown addresses are not the same"
+    routes.mac_at.return_value = bytes.fromhex("020000000007")
+    (problem,) = asyncio.run(keeper.show()).problems
+    first, second = (node.name for node in config.nodes if node != config.me)
+    assert problem["severity"] == "error"
+    assert problem["text"].startswith(f"{first} and {second} have the same MAC address 02:00:00:00:00:07")
