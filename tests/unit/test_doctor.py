@@ -361,7 +361,7 @@ def test_a_check_that_cannot_be_made_is_a_finding() -> None:
 @pytest.mark.parametrize(
     ("facts", "wanted", "check", "level", "text"),
     [
-        (nic(), "auto", "sending-on", OK, "can send packets on"),
+        (nic(), "auto", "sending-on", OK, "whether the switch lets them pass is not tested"),
         (nic(kind="veth", programs=()), "native", "sending-on", WARN, "its other end has XDP or GRO"),
         (nic(kind="veth"), "auto", "sending-on", WARN, "its other end has XDP or GRO"),
         (nic(kind="veth", programs=()), "auto", "sending-on", OK, "can send packets on"),
