@@ -15,7 +15,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.inforce import HeardNodes, check_reached
-from farmd.daemon.mirrorcontent import MirrorContent
+from farmd.daemon.mirrorcontent import MirrorContent, absent_from_new_pairs
 from farmd.model.nodes import NodeId
 from farmd.revisions.changelock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision
@@ -44,6 +44,7 @@ class ChangeRound:
         self._lock = lock
         self._new = new
         self._before = before
+        self._after = after
         self._me = after.me
         self._alone = alone
         stay = {member.id for member in after.members}
@@ -64,7 +65,8 @@ class ChangeRound:
         if self._alone:
             return agreed
         for _ in range(_TRIES):
-            if has_majority(self._before.voters, agreed) or boot_ns() > until_ns:
+            absent = absent_from_new_pairs(self._before, self._after, agreed)
+            if (has_majority(self._before.voters, agreed) and not absent) or boot_ns() > until_ns:
                 break
             await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
             agreed |= await self._get_locks([one for one in self._asked if one.id not in agreed], old)

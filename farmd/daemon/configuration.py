@@ -29,7 +29,7 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.changeround import NEWEST, AskServer, ChangeRound
 from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
-from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content
+from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content, check_new_pairs
 from farmd.daemon.misfits import raise_if_new
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
@@ -167,6 +167,8 @@ class ConfigurationKeeper:
                 if not (alone or is_join):
                     await check_agreed(before, after, agreed, self.heard)
                 check_content(after, agreed, content)
+                if not alone:
+                    check_new_pairs(before, after, agreed)
                 await servers.spread(agreed, content, self._take)
             except FarmError:
                 await servers.release_locks()

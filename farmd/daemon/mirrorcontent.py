@@ -37,3 +37,21 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
     if module and not any(member.name == node and member.id in agreed for member in after.members):
         cause = f"{node} has the module's data, but does not answer"
         raise Refused(f"module {module}", cause, "Try again when it does")
+
+
+def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
+    """Raise Refused unless both servers of each new mirror are in `agreed`.
+
+    A server that is away may still have the mirror of a removed module. Its old copy would then count as the newer one.
+    """
+    for module, node in absent_from_new_pairs(before, after, agreed):
+        cause = f"a new mirror needs both of its servers, and {node} does not answer"
+        raise Refused(f"module {module}", cause, f"Bring {node} back, then try again; nothing was changed")
+
+
+def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
+    """Module and server, for each server of a new mirror that is not in `agreed`."""
+    known = {one.name for one in before.modules if one.pair}
+    away = {member.name for member in after.members if member.id not in agreed}
+    new = {one.name: one.pair for one in after.modules if one.pair and one.name not in known}
+    return [(name, node) for name, pair in new.items() for node in pair.nodes if node in away]

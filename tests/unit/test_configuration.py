@@ -247,6 +247,29 @@ def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_the_chan
     assert [path.relative_to(tmp_path).parts[0] for path in tmp_path.rglob("modules/shop/first")] == ["node1"]
 
 
+def test_only_a_new_mirror_needs_both_of_its_servers(cluster: Cluster) -> None:
+    pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
+    text, content = MODULE.replace(b'mode = "farm"\n', pair), MirrorContent("shop", "node1")
+    files = replace(cluster.files("node1"), modules={"shop/module.toml": StoredFile(text)})
+
+    cluster.away = {"node2"}
+    with pytest.raises(Refused, match="needs both of its servers, and node2 does not answer"):
+        asyncio.run(cluster.change("node1", files, "ops", "a test", content=content))
+    assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
+
+    async def add_while_its_farmd_restarts() -> None:
+        cluster.missed.clear()
+        adding = asyncio.create_task(cluster.change("node1", files, "ops", "a test", content=content))
+        await cluster.missed.wait()
+        cluster.away = set()
+        await adding
+
+    asyncio.run(add_while_its_farmd_restarts())
+    cluster.away = {"node2"}
+    edited = replace(files, modules={"shop/module.toml": StoredFile(text + b"# edited\n")})
+    assert asyncio.run(cluster.change("node1", edited, "ops", "a test", content=content))[1] == ["node2"]
+
+
 def test_without_a_majority_only_who_takes_the_risk_changes_anything(cluster: Cluster) -> None:
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
