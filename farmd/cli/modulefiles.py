@@ -292,12 +292,14 @@ def _out_of_image(copy: Mapping[str, Any]) -> str:
 def _newest(copy: Mapping[str, Any]) -> str:
     """Which of a mirror's two servers has all data."""
     is_primary = copy.get("role") == "primary" and not copy.get("split")
+    # A copy without a generation may hold anything: its application may have run without farmd.
+    newer = None if "0" in (copy.get("generation"), copy.get("peer", {}).get("generation")) else copy.get("newer")
     return {
         "neither": "one of them",
         "this": "this server, as only this server has all data",
         "peer": "the other server, as only that server has all data",
         None: "the server that ran it last: the other server may lack data",
-    }["neither" if copy.get("in_sync") else "this" if is_primary else copy.get("newer")]
+    }["neither" if copy.get("in_sync") else "this" if is_primary else newer]
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:

@@ -64,6 +64,8 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
         (copy("waiting", None) | {"generation": "0"}, "the server that ran it last"),
         ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
         (copy("primary", None) | {"split": True}, "the server that ran it last"),
+        (copy("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}}, "the server that ran it last"),
+        (copy("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
         (copy("primary", None), "this server"),
         (copy("waiting", "this"), "this server"),
         (copy("waiting", "peer"), "the other server"),
