@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator
 
-from farmd.base.errors import FarmError, KernelError
+from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.config.module import ModuleAction, ModuleConfig
 from farmd.host import addresses, interfaces
@@ -38,6 +40,28 @@ def address_faults(config: FarmConfig) -> Iterator[KernelError]:
             )
             step = "Take one that differs from every host's in more than the last bit, or remove it from farm.toml"
             yield KernelError(f"virtual_mac {config.virtual_mac.hex(':')}", cause, step)
+
+
+def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
+    """An error for each directory of a module that overlaps one of a mirror that a person has made on this server."""
+    pairs = [one.pair for one in config.modules if one.pair and config.me.name in one.pair.nodes]
+    for file in sorted(config.state_dir.glob(f"mirrors/*/{mirrorfile.FILE}")) if pairs else ():
+        try:
+            mirror = mirrorfile.load_or_recall(file.parent)
+        except FarmError:
+            continue  # A file that cannot be read names no directory.
+        if mirror.has_module(file.parent):
+            continue
+        step = (
+            f"Stop the application. Run `farmctl mirror stop {mirror.name}` and `farmctl mirror remove {mirror.name}` "
+            "on both servers: the files stay. Then start the application where the mirror was primary, "
+            "and add the module there"
+        )
+        for path in (path for pair in pairs for path in pair.directories):
+            for theirs in mirror.directories:
+                if how := mirrorfile.overlap(theirs.path, os.path.realpath(path)):
+                    cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name} already"
+                    yield Refused(path, cause, step)
 
 
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:

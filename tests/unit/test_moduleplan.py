@@ -20,9 +20,10 @@ import pytest
 
 from farmd.base.errors import PeerError, Refused
 from farmd.client import Answer
-from farmd.config import modulestore
+from farmd.config import mirrorfile, modulestore
 from farmd.config.farmconfig import Member
-from farmd.daemon import moduleplan
+from farmd.config.modulefolder import load_any
+from farmd.daemon import main, moduleplan
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.host import datafolders
 from farmd.model.answers import DirectoriesData
@@ -138,3 +139,22 @@ def test_the_size_of_an_image_is_tried(tmp_path: Path) -> None:
     program = [sys.executable, "-m", datafolders.__name__, "holds", str(tmp_path), "2000000"]
     said = subprocess.run(["prlimit", "--fsize=1000000", *program], capture_output=True, text=True, check=True)
     assert "too large" in said.stdout
+
+
+@pytest.mark.parametrize(
+    ("directory", "is_by_hand", "is_refused"),
+    [("/srv/db", True, True), ("/srv", True, True), ("/srv/db2", True, False), ("/srv/db", False, False)],
+)
+def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
+    tmp_path: Path, directory: str, is_by_hand: bool, is_refused: bool
+) -> None:
+    config, folder = farms.config(), tmp_path / "db"
+    folder.mkdir()
+    pair = f'nodes = ["{config.me.name}", "other"]\ndirectories = ["/srv/db"]\n'
+    (folder / "module.toml").write_text(f'mode = "mirror"\nservices = ["db"]\n{pair}')
+    keys = None if is_by_hand else str(tmp_path / mirrorfile.MODULE_KEYS / "old")
+    mirror = mirrorfile.MirrorConfig("old", "0" * 32, 1, (mirrorfile.Directory(directory),), "a:1", "b:1", keys=keys)
+    mirrorfile.save(tmp_path / "mirrors/old", mirror)
+
+    found = main._examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
+    assert any("`farmctl mirror remove old` on both" in one.next_step for one in found) == is_refused
