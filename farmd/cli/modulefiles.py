@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -216,6 +217,7 @@ def _plan(session: Session, name: str, module: str, wanted: ReadyWishes, *, yes:
 def remove(
     session: Session,
     module: Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")],
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Stop a module and remove it from all servers. Its files are kept: `farmctl module undo` brings it back."""
@@ -225,9 +227,12 @@ def remove(
     client, then = session.client(), ""
     try:
         if client.compare_configuration(module=module).data["difference"]:  # Else farmd does not know these files.
-            then = without_farmd(client.module(module).data, _my_copy(client, module))
+            where = "all servers" if _takes_orders(config) else "this server"
+            then = without_farmd(client.module(module).data, _my_copy(client, module), where)
             if _takes_orders(config):
                 refuse_without_majority(module, client.status().data["members"])
+            if not yes and sys.stdin.isatty():
+                agree(f"This stops the application of {module} on {where}. Remove the module?")
             _stop(session, client, module, config)
         with modulestore.undone_if_refused(config, module), modulestore.dropping_replaced_rules(config, module) as had:
             if had:
@@ -255,14 +260,17 @@ def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
     return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
 
 
-def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
-    """What a removed module's data need next, as the end of a text; "" if it goes on by itself, or has none.
+def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str = "all servers") -> str:
+    """How a removed module's application goes on, and what its data need next, as the end of a text.
 
     `copy` is the status of its mirror here. Raises Refused if the other server may have newer data, and does not
     answer: after the removal nothing would know which copy counts.
     """
+    start = f"systemctl start {' '.join(module['services'])}"
+    stopped = f".\nIts application is stopped on {stopped_on}"
     if module["mode"] != "mirror":
-        return ""
+        by_hand = f".\nTo go on without farmd, run this where it shall run: {start}" if module["services"] else ""
+        return f"{stopped}. `farmctl module undo {module['name']}` brings the module back{by_hand}"
     name, has_data = module["name"], copy.get("generation", "0") != "0"
     if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
         step = f"Start that server. If it is lost for good, first run `farmctl module prim {name} --accept stale` here"
@@ -270,8 +278,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any]) -> str:
     is_new = copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
     then = _out_of_image(copy) if copy.get("image_bytes") and not is_new else ""
     if not module["services"]:
-        return then
-    start = f"systemctl start {' '.join(module['services'])}"
+        return then + stopped
     where = _newest(copy)
     if is_new and (module.get("first_on") or copy["peer"]["connected"]):
         where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"

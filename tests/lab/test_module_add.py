@@ -57,7 +57,7 @@ def test_one_command_adds_it_on_all_nodes_under_load_and_one_removes_it(make_far
         assert curl(farm, "client1", f"http://{VIP}:8090/", "-m", "5")[0] == 0
         assert running.tally().since(before).whole
 
-        removed = farmctl("module", "remove", "pages", *where)
+        removed = farmctl("module", "remove", "pages", "--yes", *where)
         assert removed.returncode == 0, removed.stderr
         farm.wait("all have removed it", lambda: not any(farm.lab.api(n).modules().data["modules"] for n in NODES))
         assert running.tally().since(before).whole

@@ -3,14 +3,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
+import typer
 
 from farmd.base.errors import FarmError, Refused, error_of
-from farmd.cli.modulefiles import refuse_other_edits, refuse_without_majority, without_farmd
+from farmd.cli.modulefiles import refuse_other_edits, refuse_without_majority, remove, without_farmd
 from farmd.revisions.files import AUTHORITY, ClusterFiles, StoredFile, edited
 
 BEFORE = ClusterFiles("[farm]\n", {}, {"web/module.toml": StoredFile(b"services = []\n")})
@@ -75,7 +78,30 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
     said = without_farmd(DATABASE, status)
     assert f"run this on {where}" in said
     assert said.endswith(": systemctl start postgresql@15-main")
-    assert without_farmd(DATABASE | {"mode": "farm"}, {}) == ""
+
+
+@pytest.mark.parametrize(
+    ("has_terminal", "yes", "goes_on"), [(True, False, False), (True, True, True), (False, False, True)]
+)
+def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, has_terminal: bool, yes: bool, goes_on: bool
+) -> None:
+    (tmp_path / AUTHORITY).touch()
+    (tmp_path / "modules/web").mkdir(parents=True)
+    server, put_in_force = MagicMock(), MagicMock()
+    server.client().module().data = {"name": "web", "mode": "farm", "services": ["nginx"], "state": "STOP"}
+    monkeypatch.setattr("farmd.cli.modulefiles.put_in_force", put_in_force)
+    monkeypatch.setattr("sys.stdin.isatty", lambda: has_terminal)
+    monkeypatch.setattr("typer.confirm", lambda *_, **__: False)
+
+    with nullcontext() if goes_on else pytest.raises(typer.Abort):
+        remove(server, "web", yes=yes, config=tmp_path / "farm.toml")
+
+    assert server.client().order_module.called == goes_on
+    assert (tmp_path / "modules/web").exists() != goes_on
+    if goes_on:
+        assert "is stopped on all servers" in put_in_force.call_args.args[2]
+        assert put_in_force.call_args.args[2].endswith(": systemctl start nginx")
 
 
 def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
