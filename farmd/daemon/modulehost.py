@@ -383,7 +383,7 @@ class ModuleHost(Part):
     def _keeper(self, name: str) -> ModuleKeeper:
         keeper = self._keepers.get(name)
         if keeper is None and (nodes := self._others.get(name)):
-            step = "Ask one of them: `farmctl --node NODE ...`. `farmctl status` shows which one runs it"
+            step = "Run the command on one of them. `farmctl status` shows which one runs it"
             raise NotFound(f"module {name}", f"it is on {listed(nodes)}, not on {self._me}", step)
         if keeper is None:
             known = ", ".join(self._keepers) or "none yet: see `farmctl module add --help`"
