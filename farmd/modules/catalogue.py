@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -46,6 +47,8 @@ class ReadyModule:
     """The usual ports. They are taken if the unit listens on no port that other servers can reach."""
     affinity: str
     udp_affinity: str = ""
+    instances: str = ""
+    """A folder with a subfolder VERSION/NAME for each instance. systemd does not list a unit that it has not loaded."""
     only: tuple[str, ...] = ()
     """Take only these of the ports that the unit listens on; empty: all that other servers can reach."""
     mode: str = "farm"
@@ -170,14 +173,17 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
     directories: list[str] = []
     port = MIRROR_PORT
     if is_mirror:
-        given = wanted.directories
-        data = await (datafolders.ask("linked", *given) if given else _data(entry, unit, state))
+        given = await datafolders.ask("linked", *wanted.directories) if wanted.directories else []
+        # An entry that knows where data usually are always looks for them: --directory must not leave them out.
+        found = await _data(entry, unit, state) if entry.usual or not given else []
+        if not (data := _outermost([*found, *given])):
+            raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
         also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
         directories = [*data, *also]
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(MIRROR_PORT) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
-        pair += [] if given else [f"works_in = {json.dumps(data[0])}"]
+        pair += [f"works_in = {json.dumps(found[0])}"] if found else []
         again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
         notes += await _boot_notes(unit, me, wanted.other)
@@ -227,7 +233,7 @@ def _ports(
 
 
 async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
-    """The directories of the unit's data. Raises BadRequest if the unit does not run, or if none is found.
+    """The directories of the unit's data, if it shows them. Raises BadRequest if the unit does not run.
 
     The first is the working directory of the unit's main process: a database changes to the directory of its data.
     """
@@ -236,9 +242,14 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
     found: list[str] = []
     if state.main_pid:  # A unit has none if a script starts its application and ends, as Oracle's does.
         found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
-    if not found:
-        raise BadRequest(unit, "it does not say where its data are", "Add --directory PATH")
     return found
+
+
+def _outermost(folders: Sequence[str]) -> list[str]:
+    """`folders` in their order, each once. A folder that lies in another one is replaced by that one."""
+    real = {one: Path(os.path.realpath(one)) for one in folders}
+    tops = sorted(real, key=lambda one: len(real[one].parts))
+    return list(dict.fromkeys(next(top for top in tops if real[one].is_relative_to(real[top])) for one in folders))
 
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:
@@ -296,11 +307,20 @@ def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
     return entry.settings if "@" in unit or "%I" not in "".join(entry.settings.values()) else {}
 
 
+def _instances(entry: ReadyModule) -> list[str]:
+    folders = sorted(Path(entry.instances).glob("*/*/")) if entry.instances else []
+    return [f"{one.parent.name}-{one.name}" for one in folders]
+
+
 async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitState]:
+    instances = _instances(entry)
+    if instances and service.removesuffix(".service") in entry.units:  # That unit only starts the instances.
+        service = ""
     for name in (service,) if service else entry.units:
         found = [name]
         if "*" in name:  # Debian's postgresql.service is active whether any cluster runs or not.
             found = await systemd.running(name) or await systemd.running(name, "inactive,failed")
+            found = found or [name.replace("*", one) for one in instances]
         unit = next(iter(found), "")
         if not unit:
             continue
@@ -373,6 +393,7 @@ def _read(path: Path) -> ReadyModule:
         ports=tuple(data["ports"]),
         affinity=data["affinity"],
         udp_affinity=data.get("udp_affinity", ""),
+        instances=data.get("instances", ""),
         only=tuple(data.get("only", ())),
         mode=data.get("mode", "farm"),
         also=tuple(data.get("also", ())),

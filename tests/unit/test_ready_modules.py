@@ -30,7 +30,7 @@ from farmd.modules import catalogue
 @pytest.mark.parametrize("entry", catalogue.entries(), ids=lambda entry: entry.name)
 def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: pytest.MonkeyPatch) -> None:
     async def show(_: str) -> systemd.UnitState:
-        return systemd.UnitState("loaded", "inactive", "dead", 0, "success", 0, 0)
+        return systemd.UnitState("loaded", "active", "exited", 0, "success", 0, 0)
 
     async def running(pattern: str) -> list[str]:
         return [pattern.replace("*", "15-main")]
@@ -173,7 +173,7 @@ def test_add_says_how_the_application_is_taken_out_of_the_boot(monkeypatch: pyte
     async def systemctl(_: str, asked: str, *more: str) -> str:
         state = "enabled" if more[-1] == enabled else "enabled-runtime"
         known = {"WantedBy": "multi-user.target postgresql.service", "UnitFileState": state}
-        return known.get(asked.partition("=")[2], "LoadState=loaded") + "\n"
+        return known.get(asked.partition("=")[2], "LoadState=loaded\nActiveState=active") + "\n"
 
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
@@ -257,3 +257,28 @@ def test_the_data_of_oracle_have_to_be_named_and_its_settings_come_along(
     found = directories_of(root, "oracle", "oracle-xe-21c", f"{ORACLE}/oradata")
     assert found == [f"{ORACLE}/oradata", f"{ORACLE}/dbs", f"{ORACLE}/admin"]
     assert directories_of(root, "oracle", "oracle-xe-21c", ORACLE) == [ORACLE]
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [(["/ts"], ["/db/main", "/ts"]), (["/ts", "/db/main/", "/db/main/base"], ["/db/main", "/ts"]), (["/db"], ["/db"])],
+)
+def test_a_named_directory_adds_to_the_data_of_a_database(
+    root: Path, monkeypatch: pytest.MonkeyPatch, given: list[str], expected: list[str]
+) -> None:
+    monkeypatch.setattr(datafolders, "find", lambda *_: [f"{root}/db/main"])
+    systemd_says(monkeypatch, MainPID=1)
+    assert directories_of(root, "postgresql", "postgresql@15-main", *given) == expected
+
+
+@pytest.mark.parametrize("service", ["", "postgresql", "postgresql.service"])
+def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
+    root: Path, monkeypatch: pytest.MonkeyPatch, service: str
+) -> None:
+    (root / "15/main").mkdir(parents=True)
+    entries = [replace(one, instances=str(root)) for one in catalogue.entries() if one.instances]
+    monkeypatch.setattr(catalogue, "entries", lambda: entries)
+    systemd_says(monkeypatch, ActiveState="inactive")
+    with pytest.raises(BadRequest, match="does not run") as caught:
+        directories_of(root, "postgresql", service, "/ts")
+    assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
