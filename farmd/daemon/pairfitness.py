@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import pwd
+import shlex
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -38,7 +39,6 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
 _SAME_USERS = "Give it the same number on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
-_ADD_AGAIN = "Run `farmctl module remove {0}`, then add the module again with that directory, too. Its data stay"
 
 
 class PairFitness:
@@ -46,6 +46,8 @@ class PairFitness:
 
     def __init__(self, config: ModuleConfig, mirrors: Mirrors, nodes: ClusterNodes, peer: str, tell: TellWhy) -> None:
         self.problem: ProblemData | None = None
+        self._held: list[str] = []
+        """The folders outside of the mirror in which this server had data at the last look."""
         self._config, self._mirrors, self._nodes, self._peer, self._tell = config, mirrors, nodes, peer, tell
 
     async def run(self, role: Callable[[], CopyRole]) -> None:
@@ -98,11 +100,17 @@ class PairFitness:
             return False
 
     async def refuse_unfit_peer(self) -> None:
-        """Raises Refused if the other copy could not be promoted, or if a service is `missing` there.
+        """Raises Refused if the other copy could not be promoted, or if data or a service are missing there.
 
         If the other server's farmd does not answer, its services are not checked.
         """
         name, peer = self._config.name, self._peer
+        with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
+            async with asyncio.timeout(_ASK_S):
+                await self._left_out()
+        if self._held:
+            wrong, step = self._not_copied()
+            raise Refused(f"module {name}", f"it {wrong}", step)
         with suppress(BadRequest):  # An agent of an earlier release does not know this order.
             await self._mirrors.order(name, "check-swap", {})
         try:
@@ -116,21 +124,40 @@ class PairFitness:
     async def _look(self, role: CopyRole) -> None:
         name = self._config.name
         wrong, step = await (self._unfit() if role is CopyRole.SECONDARY else self._left_out())
+        severity = "error" if wrong else "warning"
         if role is CopyRole.PRIMARY and not wrong:
             wrong, step = await self._outdated()
         text = f"module {name} {wrong}"
         if wrong and (self.problem is None or self.problem["text"] != text):
             self._tell("module.unfit", wrong, f"it {wrong}")
-        severity = "warning" if role is CopyRole.PRIMARY else "error"  # Only a warning: a link need not lead to data.
         self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
 
     async def _left_out(self) -> tuple[str, str]:
-        """Data that the other server does not get."""
-        pair = self._config.pair
-        known = () if pair is None else pair.directories
-        found = (await datafolders.ask("reached", *known))[len(known) :]
-        wrong = f"has data in {', '.join(found)}, and {self._peer} gets no copy of that data" if found else ""
-        return wrong, _ADD_AGAIN.format(self._config.name)
+        """Data that the other server does not get, or that this server did not get."""
+        self._held, lacking = await datafolders.ask("outside", *self._directories())
+        if self._held:
+            return self._not_copied()
+        wrong = f"has a link to {', '.join(lacking)}, which is not mirrored, and is missing or empty on this server"
+        step = (
+            f"If {self._peer} has those data, run `farmctl module swap {self._config.name}`, and do what `status` says "
+            "there. If neither server has any, delete the link, or mirror that directory, too"
+        )
+        return wrong if lacking else "", step
+
+    def _directories(self) -> tuple[str, ...]:
+        return self._config.pair.directories if self._config.pair else ()
+
+    def _not_copied(self) -> tuple[str, str]:
+        """What is wrong while this server has data outside of the mirror, and the steps that mend it."""
+        name, units = self._config.name, self._config.services
+        start = f", then `{shlex.join(['systemctl', 'start', *units])}`" if units else ""
+        options = " ".join(f"--directory {shlex.quote(one)}" for one in (*self._directories(), *self._held))
+        step = (
+            f"On the primary run `farmctl module remove {name}` (the application stops, its data stay){start}, "
+            f"then your `farmctl module add` again with `{options}`. "
+            "If you wrote its module.toml, name these in `directories` instead"
+        )
+        return f"has data in {', '.join(self._held)}, and {self._peer} gets no copy of that data", step
 
     async def _outdated(self) -> tuple[str, str]:
         """Find a service whose program file was replaced. farmd may restart a service in the middle of an update."""

@@ -3,7 +3,7 @@
 
     python -m farmd.host.datafolders find PID PATH...     the folders that the service of a main process uses
     python -m farmd.host.datafolders linked PATH...       these folders, and those to which links in them lead
-    python -m farmd.host.datafolders reached PATH...      the same, also by links that farmd does not trust
+    python -m farmd.host.datafolders outside PATH...      where any links lead out of them: to data, and to nothing
     python -m farmd.host.datafolders make PATH...         where these folders are here, and which are mount points
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
@@ -92,6 +92,16 @@ def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
             if _is_new(target, found) and (not trusted_only or _is_trusted(Path(link), Path(target))):
                 found.append(target)
     return found
+
+
+def outside(folders: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Where links lead out of `folders`, trusted or not: to folders with data, and to missing or empty places."""
+    reached = linked(folders, trusted_only=False)[len(folders) :]
+    held = [one for one in reached if set(os.listdir(one)) - {"lost+found"}]
+    known = [*_NO_DATA, *map(os.path.realpath, folders)]
+    dangling = {os.path.realpath(link) for one in folders for link in _links(one) if not os.path.exists(link)}
+    missing = {one for one in dangling if not any(map(Path(one).is_relative_to, known))}
+    return held, sorted({*reached, *missing} - {*held})
 
 
 def _is_trusted(link: Path, target: Path) -> bool:
@@ -203,7 +213,7 @@ def main() -> None:
     verb, *words = sys.argv[1:]
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
-    verbs["reached"] = lambda folders: linked(folders, trusted_only=False)
+    verbs["outside"] = outside
     verbs["holds"] = lambda said: holds(said[0], int(said[1]))
     try:
         found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)

@@ -8,6 +8,7 @@ import os
 import shutil
 import socket
 import subprocess
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -17,6 +18,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from farmd.base.errors import Refused
 from farmd.config.module import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.pairfitness import PairFitness, whose
 from farmd.host import datafolders, systemd
@@ -48,12 +50,12 @@ def test_files_keep_the_number_of_their_owner(owner: int, user: str, works_in: b
 def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tablespace that was made later is missed on the primary, and a package on the secondary."""
     (tmp_path / "data").mkdir()
-    (tmp_path / "space").mkdir()
+    (tmp_path / "space/PG_15").mkdir(parents=True)
     monkeypatch.setattr(datafolders, "_NO_DATA", ())
     state = SimpleNamespace(load="not-found", trouble="is not installed", user="", main_pid=0)
 
-    async def ask(_: str, *folders: str) -> list[str]:
-        return datafolders.linked(folders)
+    async def ask(_: str, *folders: str) -> tuple[list[str], list[str]]:
+        return datafolders.outside(folders)
 
     monkeypatch.setattr(datafolders, "ask", ask)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
@@ -100,7 +102,7 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
     shutil.copy("/bin/sleep", program)
     with subprocess.Popen([program, "60"]) as running:
         monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(main_pid=running.pid)))
-        monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[]))
+        monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",))
         told: list[str] = []
         fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", lambda _, text, *__: told.append(text))
@@ -128,3 +130,29 @@ def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
         assert not checks.done()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("made", "has_data"), [("ts/PG_15", True), ("ts/lost+found", False), ("other", False)])
+def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, made: str, has_data: bool
+) -> None:
+    for folder in ("data", made):
+        (tmp_path / folder).mkdir(parents=True)
+    for link, target in {"16384": "../ts", "socket": "/run/harmless", "lock": "harmless"}.items():
+        (tmp_path / "data" / link).symlink_to(target)
+    monkeypatch.setattr(datafolders, "_NO_DATA", ("/run",))
+    monkeypatch.setattr(datafolders, "ask", AsyncMock(side_effect=lambda _, *folders: datafolders.outside(folders)))
+    pair = PairConfig(("node1", "node2"), (f"{tmp_path}/data",))
+    config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",), pair=pair)
+    nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
+    fitness = PairFitness(config, AsyncMock(), nodes, "node2", Mock())
+
+    with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
+        asyncio.run(fitness.refuse_unfit_peer())
+    asyncio.run(fitness._look(CopyRole.PRIMARY))
+
+    assert fitness.problem is not None
+    assert fitness.problem["severity"] == "error"
+    assert "harmless" not in fitness.problem["text"]
+    step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl module swap db`"
+    assert step in fitness.problem["next_step"]
