@@ -74,7 +74,7 @@ DirectoryOption = Annotated[
     typer.Option(
         "--directory",
         metavar="PATH",
-        help="Ready module with data: its directories, if farmd does not find them; repeatable",
+        help="Ready module with data: a directory to mirror (a database's own are found); repeatable",
     ),
 ]
 ImageOption = Annotated[

@@ -48,6 +48,8 @@ class PairFitness:
         self.problem: ProblemData | None = None
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last look."""
+        self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
+        """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
         self._config, self._mirrors, self._nodes, self._peer, self._tell = config, mirrors, nodes, peer, tell
 
     async def run(self, role: Callable[[], CopyRole]) -> None:
@@ -108,7 +110,7 @@ class PairFitness:
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_ASK_S):
                 await self._left_out()
-        if self._held:
+        if self._held and self._needs_links:
             wrong, step = self._not_copied()
             raise Refused(f"module {name}", f"it {wrong}", step)
         with suppress(BadRequest):  # An agent of an earlier release does not know this order.
@@ -124,7 +126,7 @@ class PairFitness:
     async def _look(self, role: CopyRole) -> None:
         name = self._config.name
         wrong, step = await (self._unfit() if role is CopyRole.SECONDARY else self._left_out())
-        severity = "error" if wrong else "warning"
+        severity = "error" if wrong and (role is CopyRole.SECONDARY or self._needs_links) else "warning"
         if role is CopyRole.PRIMARY and not wrong:
             wrong, step = await self._outdated()
         text = f"module {name} {wrong}"
@@ -142,7 +144,7 @@ class PairFitness:
             f"If {self._peer} has those data, run `farmctl module swap {self._config.name}`, and do what `status` says "
             "there. If neither server has any, delete the link, or mirror that directory, too"
         )
-        return wrong if lacking else "", step
+        return wrong if lacking and self._needs_links else "", step
 
     def _directories(self) -> tuple[str, ...]:
         return self._config.pair.directories if self._config.pair else ()

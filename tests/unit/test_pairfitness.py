@@ -142,7 +142,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
         (tmp_path / "data" / link).symlink_to(target)
     monkeypatch.setattr(datafolders, "_NO_DATA", ("/run",))
     monkeypatch.setattr(datafolders, "ask", AsyncMock(side_effect=lambda _, *folders: datafolders.outside(folders)))
-    pair = PairConfig(("node1", "node2"), (f"{tmp_path}/data",))
+    pair = PairConfig(("node1", "node2"), (f"{tmp_path}/data",), works_in=f"{tmp_path}/data")
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",), pair=pair)
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairFitness(config, AsyncMock(), nodes, "node2", Mock())
@@ -156,3 +156,9 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     assert "harmless" not in fitness.problem["text"]
     step = f"`--directory {tmp_path}/data --directory {tmp_path}/ts`" if has_data else "`farmctl module swap db`"
     assert step in fitness.problem["next_step"]
+
+    share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
+    monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=("", "")))
+    asyncio.run(share.refuse_unfit_peer())
+    asyncio.run(share._look(CopyRole.PRIMARY))
+    assert (share.problem and share.problem["severity"]) == ("warning" if has_data else None)
