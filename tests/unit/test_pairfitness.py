@@ -118,7 +118,7 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
 
 def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
     """The status of a silent agent names no copy. That ended the task, and all later warnings with it."""
-    config: Any = SimpleNamespace(name="db", units=(), rules=(), services=())
+    config: Any = SimpleNamespace(name="db", units=(), rules=(), services=(), pair=None, checks=())
     mirrors = AsyncMock(status=AsyncMock(return_value={}))
 
     async def run() -> None:
