@@ -144,7 +144,7 @@ static int set_all(struct setting *setting)
 	// chown() clears the set-user-ID and set-group-ID bits by itself. But the data path calls it as root, and for
 	// root the kernel may keep a bit that it would clear for the real caller.
 	if (valid & FATTR_KILL_SUIDGID || (chowns && setting->worker->in->uid))
-		drop_privileges(setting->worker, setting->inode);
+		clear_setid_bits(setting->worker, setting->inode);
 	if (chowns)
 		error = set_owner(setting);
 	if (!error && valid & FATTR_MODE)

@@ -61,7 +61,7 @@ struct inode {
 	atomic_int uses; // counts reads and writes, and orders nothing. After many, inode_open() keeps the file open
 	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
 	atomic_bool is_open;
-	_Atomic uint32_t mode;	 // for drop_privileges(). The kernel serialises changes of an inode's mode
+	_Atomic uint32_t mode;	 // for clear_setid_bits(). The kernel serialises changes of an inode's mode
 	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_note()
 	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
 	// write without a system call. It is set before the kernel learns of the inode, and cleared before an attribute
@@ -370,7 +370,7 @@ void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *ino
 // the descriptor to inode_put().
 void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make);
 // Clears set-user-ID and set-group-ID bits here and at the peer, as the kernel does for writers without CAP_FSETID.
-void drop_privileges(struct worker *worker, struct inode *inode);
+void clear_setid_bits(struct worker *worker, struct inode *inode);
 
 // The handlers of requests, by opcode: names.c, files.c, moves.c, ranges.c, attrs.c, listing.c
 typedef void handler(struct worker *worker);

@@ -63,7 +63,7 @@ static bool in_group(struct worker *worker, int fd)
 	return !inode_stat(fd, &st) && st.st_gid == worker->in->gid;
 }
 
-void drop_privileges(struct worker *worker, struct inode *inode)
+void clear_setid_bits(struct worker *worker, struct inode *inode)
 {
 	uint32_t mode = atomic_load(&inode->mode), kept = mode & ~(uint32_t)S_ISUID;
 	struct change change = {.inode = inode};
@@ -250,7 +250,7 @@ static int write_data(struct worker *worker, struct inode *inode, struct op *op,
 	if (in->flags & O_DIRECT && in->flags & O_DSYNC)
 		op->last_step = sync_written;
 	if (in->write_flags & FUSE_WRITE_KILL_SUIDGID)
-		drop_privileges(worker, inode);
+		clear_setid_bits(worker, inode);
 	done = write_both(fs, inode, fd, in, op->last_step ? NULL : op, &error);
 	inode_put(inode, fd);
 	times_note(fs, inode);

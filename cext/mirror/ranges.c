@@ -44,7 +44,7 @@ static int allocate_range(struct worker *worker, struct inode *inode, struct op 
 	// For a write the kernel says whether to clear the set-user-ID bits. For fallocate it does not, so clear them
 	// unless the caller is root.
 	if (worker->in->uid)
-		drop_privileges(worker, inode);
+		clear_setid_bits(worker, inode);
 	{
 		HOLD_WRITE_LOCK(inode_stripe(fs, inode));
 		error = allocate(fs, inode, fd, in);
@@ -131,7 +131,7 @@ static int copy_range(struct worker *worker, struct inode *from, struct inode *t
 	ssize_t done;
 
 	if (worker->in->uid)
-		drop_privileges(worker, to);
+		clear_setid_bits(worker, to);
 	done = from_fd < 0 ? from_fd : copy_with_both_locked(fs, &change, from_fd, to_fd);
 	inode_put(from, from_fd);
 	times_note(fs, to);

@@ -332,7 +332,7 @@ def verify(
     name: NameArgument,
     repair: Annotated[bool, typer.Option("--repair", help="Send the other node the files that differ")] = False,
 ) -> None:
-    """On the primary: name the files that differ (exit 3).
+    """On the primary: name the files that differ; exit 3 if any do.
 
     Programs may go on using the directory. With `--repair` the other node gets this node's version of those files.
     Programs that write must wait during the repair.

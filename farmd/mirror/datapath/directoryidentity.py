@@ -90,7 +90,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
     try:
         return [DirectoryIdentity(*map(int, one)) for one in json.loads(path.read_bytes())]
     except FileNotFoundError:
-        return []  # the administrator has removed the file, as the error below advises
+        return []  # not written yet, or removed as the error below advises
     except (OSError, ValueError, TypeError) as error:
         step = "Find out what happened to that disk; remove the file if this is still the same directory"
         raise FarmError(str(path), f"it cannot be read: {reason(error)}", step) from error

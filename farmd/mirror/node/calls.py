@@ -79,8 +79,8 @@ class AgentCalls:
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
 
-        With `force`: clients reach the peer, not this node. The peer has asked this node's farmd to end the
-        application, and got no answer.
+        With `force`, hand over even if programs use the files. The peer asks for that if clients reach it, but not this
+        node. The peer has asked this node's farmd to end the application, and got no answer.
 
         Without `force`, hand over only if no program uses the files. The peer sends this kind of request if no farmd
         manages the module here: the application may have ended already, and nobody would start it again.

@@ -66,7 +66,7 @@ PHASES = ("greeting", "comparing directories", "contents", "making durable", "do
 class Options:
     """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
-    But `ChecksumPass` needs `mode` at both ends: it chooses `memo` and `from_disk` by it.
+    But `checksum_pass.ChecksumPass` needs `mode` at both ends: it chooses `memo` and `from_disk` by it.
 
     - `memo`: a file outside of the tree. The source notes there what it scanned, the target what it found or made
       equal. None: nothing is noted.

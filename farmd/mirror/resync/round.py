@@ -60,9 +60,9 @@ class RoundWork:
 class RoundSender:
     """Sends one batch.
 
-    The target may lack a file although the log says that the target has it. If changes are `frozen`, this proves the
-    log wrong, unless the round has skipped a file with unknown names. Otherwise the file may just have changed, and the
-    next round sends it.
+    The target may lack a file although the log says that the target has it. That proves the log wrong only if changes
+    are `frozen` and the round has skipped no file with unknown names. In all other cases the file may just have
+    changed, and the next round sends it.
     """
 
     def __init__(
