@@ -197,8 +197,8 @@ struct confine_config {
 // descriptor, which must stay open while the root is used, or -errno.
 int mirror_compose(const char *const *names, const int *directories, int count, char *error, int error_size);
 
-// Puts this process into its cage (confine.c). Call it while the process has one thread and before it applies anything
-// that a peer sends. 0 or -errno; after a failure the process must end.
+// Confines this process to a sandbox (confine.c). Call it while the process has one thread and before it applies
+// anything that a peer sends. 0 or -errno; after a failure the process must end.
 int mirror_confine(const struct confine_config *config, char *error, int error_size);
 
 // Applies the stream below `backing` until it ends. Returns result->code.
@@ -206,7 +206,7 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way.
 // If `ms` is 0, the call ends the pause instead.
 void receiver_pause(uint32_t ms);
-// Tells a trial which pieces (64 KiB of any file, see pause.c) the receiver has written. Puts the numbers of at most
+// Tells a trial (pause.c) which pieces (64 KiB of any file) the receiver has written. Puts the numbers of at most
 // `room` pieces into `out`, and forgets those pieces. Returns how many numbers `out` holds.
 uint32_t receiver_written(uint32_t *out, uint32_t room);
 

@@ -39,9 +39,10 @@ static void path_of(const struct bound_inode *dir, const char *name, char path[E
 	snprintf(path, EXCLUDE_PATH_BYTES, "%.*s%s%s", room, above, *above ? "/" : "", name);
 }
 
-// Whether `name` in `dir` is excluded here, or, with `moves`, something below it. No frame of an honest primary touches
-// such a name. `dir->path` is the path under which the directory got its fid, so it is out of date after a move. The
-// answer is still right: a directory may be moved only if no pattern names anything below it by path.
+// Whether `name` in `dir` is excluded on this node. With `moves`, also whether a pattern names a path below it.
+// No frame of an honest primary touches such a name.
+// `dir->path` is the path under which the directory got its fid, so it is out of date after a move.
+// The answer is still right: a directory may be moved only if no pattern names anything below it by path.
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
 	const char *patterns = job->receiver->config->excluded;
@@ -284,7 +285,7 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 		return 0;
 	}
 	if (frame->op != WIRE_BIND && frame->op != WIRE_SYNC && frame->op != WIRE_SYNCFS &&
-	    (error = note_change(receiver)))
+	    (error = invalidate_old_record(receiver)))
 		return error;
 	job.receiver = receiver;
 	job.frame = frame;
@@ -293,7 +294,7 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 	// The kernel also calls a handle stale if the disk cannot read its inode.
 	if (error == -ESTALE && frame->flags & WIRE_HAS_NAME)
 		return -EIO;
-	// Any other ESTALE: the inode has lost its last name, and `open_limit` did not allow to keep it open. It is
+	// Any other ESTALE: the inode has lost its last name, and `open_limit` did not allow keeping it open. It is
 	// gone for good, so there is nothing to change or sync. (An unknown fid gives EBADR.)
 	if (error == -ESTALE && frame->op == WIRE_SYNC)
 		return send_ack(receiver, ACK_DURABLE, frame->seq, frame->op, 0);

@@ -9,7 +9,8 @@
 
 int mirror_open_below(int root, const char *path, int flags)
 {
-	// At this error a resync from the log gives up. The checksum engine, which takes longer paths, then compares.
+	// ENAMETOOLONG ends a resync from the log. The checksum engine, which accepts longer paths, then compares
+	// the two copies.
 	if (strlen(path) >= PATH_MAX)
 		return -ENAMETOOLONG;
 	return or_errno(open_below(root, path, flags | O_NOFOLLOW));

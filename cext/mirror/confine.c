@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The cage of the process that applies what the peer sends. After mirror_confine() it sees a file system of its own:
+// The *cage* is the sandbox of the process that applies what the peer sends.
+// After mirror_confine() that process sees a file system of its own:
 // read-only copies of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py names.
 // Most of /proc would lead to the host's files. The process reaches the replicated directory and its own folder only
 // through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All
@@ -100,8 +101,8 @@ static int replace_with_empty(int fd, int empty)
 	return dup3(empty, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
-// Inherited descriptors are on the host's mounts. Through one the process could change its file's owner, mode and
-// contents, or open it again in /proc/self/fd.
+// Inherited descriptors are on the host's mounts. Through such a descriptor the process could change the file's owner,
+// mode and contents, or open the file again in /proc/self/fd.
 static int give_up_files(const struct confine_config *config)
 {
 	AUTO_CLOSE int empty = memfd_create("farmd-nothing", MFD_CLOEXEC);

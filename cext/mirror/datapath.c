@@ -120,7 +120,8 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 	return fs;
 }
 
-static void end_threads(struct mirror *fs)
+// Joins the stream's two threads and closes its socket. The state must not be MIRROR_PAIRED, or they would not end.
+static void close_stream(struct mirror *fs)
 {
 	if (fs->transport.fd < 0)
 		return;
@@ -194,7 +195,7 @@ static struct pending *begin_stream(struct mirror *fs, struct transport transpor
 	// Between two changes, so that no change has frames in two streams.
 	HOLD_WRITE_LOCK(&fs->changes_lock);
 	HOLD_LOCK(&fs->stream_lock);
-	fs->transport = transport; // also after a failure: end_threads() closes it
+	fs->transport = transport; // also after a failure: close_stream() closes it
 	if (fs->state == MIRROR_REFUSING) {
 		*code = -ESHUTDOWN;
 		return NULL;
@@ -225,14 +226,14 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t st
 
 	if (code)
 		return code;
-	end_threads(fs);
+	close_stream(fs);
 	fd = fcntl(fd, F_DUPFD_CLOEXEC, 3);
 	if (fd < 0)
 		return -errno;
 	transport_prepare(fd);
 	peer_finish(fs, begin_stream(fs, (struct transport){fd, tls}, stream_id, epoch, &code), 0);
 	if (code) // now, because the caller frees `tls`
-		end_threads(fs);
+		close_stream(fs);
 	return code;
 }
 
@@ -256,7 +257,7 @@ void mirror_detach(struct mirror *fs)
 		HOLD_LOCK(&fs->stream_lock);
 		drop_peer(fs, 0, "detached");
 	}
-	end_threads(fs);
+	close_stream(fs);
 }
 
 // Returns the number of the last event that the checkpoint covers. 0: there is no peer.
@@ -337,7 +338,7 @@ int mirror_stop(struct mirror *fs, int force)
 	if (code && code != -EINVAL && code != -ENOTCONN) {
 		if (!force)
 			return code;
-		// Operations that wait for a lost peer must be answered before the device goes. A peer that has applied
+		// Operations that wait for a lost peer must be answered before device_abort(). A peer that has applied
 		// everything stays attached: this node may be about to hand over to it.
 		if (mirror_await_acks(fs, 1000)) {
 			mirror_detach(fs);
@@ -359,7 +360,7 @@ void mirror_free(struct mirror *fs)
 		fs->events.closed = true;
 		pthread_cond_broadcast(&fs->events.wake);
 	}
-	device_leave(fs);
+	device_stop_workers(fs);
 	if (fs->clock)
 		pthread_join(fs->clock, NULL);
 	mirror_detach(fs);

@@ -62,12 +62,12 @@ struct inode {
 	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
 	atomic_bool is_open;
 	_Atomic uint32_t mode;	 // for clear_setid_bits(). The kernel serialises changes of an inode's mode
-	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see times_note()
+	atomic_bool times_dirty; // in the list of times. Cleared before the time is read: see unlist()
 	// The file is new and has no security.capability, so do_getxattr() can answer the kernel's question before a
 	// write without a system call. It is set before the kernel learns of the inode, and cleared before an attribute
 	// changes. do_getxattr() loads it; no other access depends on it.
 	atomic_bool has_no_capability;
-	bool excluded;		     // not replicated. A file with both kinds of names has two inodes
+	bool excluded;		     // not replicated. A file that also has a replicated name has two inodes
 	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
 	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
 	bool measured;		     // measure_file() has set `large`
@@ -113,7 +113,7 @@ struct chunk { // bytes of frames that are not sent yet
 	char data[];
 };
 
-struct writing { // a write that a worker is sending and making
+struct writing { // a range that a worker is writing to the local file and sending to the peer
 	struct writing *next;
 	const struct inode *inode;
 	uint64_t offset, end;
@@ -142,9 +142,10 @@ struct mirror {
 	pthread_t threads[MAX_WORKERS], sender, ack_thread, clock;
 	// The mount is ending, and no change may begin. refuse_if_stopping() reads this with changes_lock held.
 	atomic_bool stopping;
-	atomic_bool leaving; // the workers are to end. Set before the signal that ends their read()
-	atomic_bool synced;  // sync_here() has synced all that was written before the mount. Set after that sync
-	atomic_int alive;    // counts the workers that run; orders nothing
+	// The workers and peer_clock() must end. Set before the signal that interrupts a worker's read().
+	atomic_bool threads_must_end;
+	atomic_bool synced; // sync_here() has synced all that was written before the mount. Set after that sync
+	atomic_int alive;   // counts the workers that run; orders nothing
 
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
 	struct inode *root, **table;
@@ -315,7 +316,7 @@ void times_send_all(struct mirror *fs);
 void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count);
 
 // op.c
-struct op *op_new(struct worker *worker); // the caller owes one op_done(). NULL: no memory
+struct op *op_new(struct worker *worker); // the caller must call op_done() once. NULL: no memory
 // One of the things for which the reply waits is done, or failed with `error`. The last call replies and frees the op.
 void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
@@ -333,7 +334,7 @@ int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is
 int dirty_move(struct mirror *fs, struct inode *from, const char *name, struct inode *to, const char *new_name);
 
 // changes.c
-// Makes a change here, sends its frames, and puts the reply into `op`. 0 or -errno.
+// Makes a change in the backing directory, sends its frames, and puts the reply into `op`. 0 or -errno.
 typedef int change_maker(struct worker *worker, struct inode *inode, struct op *op, void *context);
 
 struct change_plan {
@@ -354,7 +355,7 @@ void change_names(struct worker *worker, change_maker *make, void *context);
 void *peer_sender(void *fs); // thread of one stream: sends the queue
 void *peer_acks(void *fs);   // thread of one stream: reads acknowledgements
 void *peer_clock(void *fs);  // thread of the mount: pings, drops a silent or slow peer, sends times
-struct pending *peer_take_pending(struct mirror *fs); // takes all out of `syncs` and `first`. stream_lock held
+struct pending *peer_take_pending(struct mirror *fs); // empties `syncs` and `first`. stream_lock held
 // Calls op_done() for the list's operations, and frees its other items. The caller must not hold stream_lock.
 void peer_finish(struct mirror *fs, struct pending *list, int error);
 
@@ -386,9 +387,10 @@ void *device_worker(void *worker);
 // Unmounts this file system, but never another mount at the same path. 0 or -errno.
 int device_unmount(struct mirror *fs, int flags);
 void device_abort(struct mirror *fs); // unmounts by force: requests under way fail
-// Ends the workers, even if the mount lives on: another mount namespace, a container's for example, may have a copy.
-void device_leave(struct mirror *fs);
-#define WAKE_SIGNAL (SIGRTMIN + 4)
+// Ends and joins the worker threads, and tells peer_clock() to end. Unmounting is not enough: the workers go on reading
+// requests while another mount namespace, such as a container's, has a copy of the mount.
+void device_stop_workers(struct mirror *fs);
+#define WAKE_SIGNAL (SIGRTMIN + 4)   // interrupts a worker's read() of /dev/fuse
 int device_clone(struct mirror *fs); // a descriptor of the mount for one worker, or -errno
 
 #endif

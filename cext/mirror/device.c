@@ -207,18 +207,20 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 	serve(worker);
 }
 
+// The handler of WAKE_SIGNAL does nothing: the signal only has to interrupt read().
 static void wake(int number)
 {
 	(void)number;
 }
 
-void device_leave(struct mirror *fs)
+void device_stop_workers(struct mirror *fs)
 {
 	struct sigaction action = {.sa_handler = wake}; // without SA_RESTART, so that the worker's read() returns
 	struct timespec pause = {0, 1000000};
 
 	sigaction(WAKE_SIGNAL, &action, NULL);
-	atomic_store(&fs->leaving, true);
+	atomic_store(&fs->threads_must_end, true);
+	// Repeat the signal. Else: 1. A worker gets it after testing the flag, but before read(). 2. read() blocks.
 	for (int i = 0; i < fs->workers; i++)
 		while (pthread_tryjoin_np(fs->threads[i], NULL) == EBUSY) {
 			pthread_kill(fs->threads[i], WAKE_SIGNAL);
@@ -234,7 +236,7 @@ void *device_worker(void *context)
 
 	prctl(PR_SET_NAME, "mirror-fuse");
 	inode_thread_start();
-	while (!atomic_load(&fs->leaving)) {
+	while (!atomic_load(&fs->threads_must_end)) {
 		ssize_t size = read(worker->device, request, REQUEST_BUFFER_BYTES - PAGE);
 
 		if (size >= (ssize_t)sizeof(struct fuse_in_header))

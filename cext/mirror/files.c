@@ -55,7 +55,7 @@ void do_read(struct worker *worker)
 }
 
 // Whether the file's group is the caller's own. If so, the set-group-ID bit may stay, unless the group may execute the
-// file. The caller's further groups do not count, because the request does not name them.
+// file. The caller's supplementary groups do not count, because the request does not name them.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;

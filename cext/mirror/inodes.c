@@ -7,7 +7,7 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// Look-ups keep at most so many inodes open. Any other is opened by its handle for each operation (about 1.5 us). Files
+// Look-ups keep at most this many inodes open. Others are opened by handle for each operation (about 1.5 us). Files
 // that are used often may exceed this by half, and files that lose their name are always kept open.
 #define OPEN_PATHS 32768
 
@@ -175,7 +175,7 @@ void inode_retire(struct mirror *fs, struct inode *inode)
 	while (inode != fs->root && !inode->refs) {
 		struct inode *parent = inode->parent;
 
-		// Nobody can find the inode after this: look_up() holds stream_lock, too.
+		// No thread can find the inode after this: look_up() holds stream_lock, too.
 		if (inode_subtract_lookups(fs, inode, 0))
 			return;
 		stream_unbind(fs, inode);

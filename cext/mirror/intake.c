@@ -10,7 +10,7 @@
 // Bytes of one read: two frames of a large write. They are still in the CPU's cache when they are written, and no part
 // of a third frame has to be moved.
 #define READ_BYTES (2 * (WIRE_CHUNK + sizeof(struct frame)))
-#define ACK_EVERY  (1 << 20) // after so many applied bytes an ack is sent, even if no program waits
+#define ACK_EVERY  (1 << 20) // after this many applied bytes an ack is sent, even if no program waits
 #define FRAME_COST 4096	     // added to each frame's size for ACK_EVERY: small frames take time, too
 
 int receiver_fail(struct receiver *receiver, int code, const char *why)
@@ -130,14 +130,14 @@ static int wait_for_more(struct receiver *receiver, struct intake *intake)
 {
 	struct pollfd waiting[2] = {{.fd = receiver->transport.fd, .events = POLLIN},
 				    {.fd = receiver->config->stop_fd, .events = POLLIN}};
-	bool unsaid = atomic_load(&receiver->acked) != receiver->result->seq;
-	int ready = poll(waiting, 2, unsaid ? 2 : 200);
+	bool owes_ack = atomic_load(&receiver->acked) != receiver->result->seq;
+	int ready = poll(waiting, 2, owes_ack ? 2 : 200);
 
 	if (ready < 0)
 		return errno == EINTR ? 1 : -errno;
 	if (waiting[1].revents)
 		return 0;
-	if (ready == 0 && unsaid && acknowledge(receiver, intake))
+	if (ready == 0 && owes_ack && acknowledge(receiver, intake))
 		return receiver_fail(receiver, ECONNRESET, "the connection to the primary broke");
 	return 1;
 }

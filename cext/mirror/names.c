@@ -162,7 +162,8 @@ static int make_entry(struct worker *worker, struct inode *parent, struct op *op
 }
 
 // The kernel does not lock the directory for O_TMPFILE. Without a lock: 1. The file inherits the directory's group or
-// default ACL here. 2. A change of that is sent before the file. 3. The peer's file inherits the new one.
+// default ACL here. 2. Another worker changes that group or ACL, and sends its frame first. 3. The peer's file inherits
+// the new group or ACL.
 static int make_nameless(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	HOLD_READ_LOCK(inode_stripe(worker->fs, parent));

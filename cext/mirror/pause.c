@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
-// primary's changes wait meanwhile; send_alive() tells the primary that this process lives.
+// primary's changes wait meanwhile; send_alive() tells the primary that this process is alive.
+// A *trial* is a test start of the application on that clone.
 //
 // In image mode the copy is one file, the *image*, which is too large to be read in that moment. So the trial copies
 // the image beforehand. Then it copies again only the pieces of 64 KiB that the receiver has noted as written.

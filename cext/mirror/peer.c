@@ -10,7 +10,7 @@
 #include "datapath.h"
 
 #define PATIENCE 3	// the peer's disk may take this many times `peer_ms` for one operation
-#define BATCH_NS 500000 // a frame for which no program waits is held so long, to be sent with later ones
+#define BATCH_NS 500000 // a frame for which no program waits is held this long, to be sent with later ones
 
 struct pending *peer_take_pending(struct mirror *fs)
 {
@@ -119,7 +119,7 @@ static bool waits_for_room(const struct mirror *fs, uint64_t now)
 	return fs->full && now - fs->full_heard_ns < 1000000000;
 }
 
-// The peer says that it lives. With a `code` its disk is full, and it waits for room.
+// The peer says that it is alive. With a `code` its disk is full, and it waits for room.
 static void take_alive(struct mirror *fs, int code)
 {
 	if (!code)
@@ -285,7 +285,7 @@ void *peer_clock(void *context)
 
 	prctl(PR_SET_NAME, "mirror-clock");
 	// Goes on after the unmount: the last checkpoint must not wait for ever for the peer.
-	for (int ticks = 0, aborted_ticks = 0; !atomic_load(&fs->leaving); ticks++) {
+	for (int ticks = 0, aborted_ticks = 0; !atomic_load(&fs->threads_must_end); ticks++) {
 		nanosleep(&pause, NULL);
 		watch_peer(fs);
 		if (ticks % 20 == 0)

@@ -54,8 +54,8 @@ struct receiver {
 	struct parts parts;
 	struct bound_inode **table;
 	int open_files, open_limit;
-	struct intake intake; // only the thread that reads the stream uses it
-	bool has_changed;     // only that thread uses this, too; see note_change()
+	struct intake intake;	 // only the thread that reads the stream uses it
+	bool old_record_invalid; // invalidate_old_record() has succeeded; only the reading thread uses this
 	_Atomic uint64_t
 	    acked; // the primary was told that all up to this frame is applied; no other access depends on it
 	pthread_mutex_t send_lock; // acks come from several threads
@@ -66,7 +66,7 @@ struct receiver {
 	pthread_cond_t threads_wake, end_wake; // `end_wake` wakes only the thread `alive`
 	struct sync_job *jobs, **jobs_end;
 	int job_count, idle; // `idle`: threads that wait for work
-	bool reading, ended; // a thread has the turn to read the stream; the stream is over
+	bool reading, ended; // `reading`: no further thread may read the stream now. `ended`: it is over
 	pthread_t helpers[HELPERS];
 	int helper_count, helpers_ready, helper_error;
 };
@@ -95,9 +95,10 @@ void note_acked(struct receiver *receiver, uint64_t seq);
 // copy from the disk, past the page cache. The kernel reports a failed write only once, and then shows the lost data
 // from that cache.
 void distrust_copy(const struct receiver *receiver);
-// Call this before each change to the copy. The first call empties the file "before" durably: the record in it no
-// longer describes the copy (`CopySnapshot.before`). 0 or -errno.
-int note_change(struct receiver *receiver);
+// The file "before" holds this node's record from before the resync (`CopySnapshot.before`). While that record is
+// there, the agent takes the copy for unchanged. So call this before each change to the copy: it empties the file
+// durably, once for each stream. 0 or -errno; after an error the change must not be made.
+int invalidate_old_record(struct receiver *receiver);
 // Queues an fsync that came in the stream. Skips the fsync if the primary does not wait for it and a queued fsync
 // covers it. Takes `fd` over.
 int sync_later(struct receiver *receiver, const struct frame *frame, int fd);

@@ -20,17 +20,17 @@ void distrust_copy(const struct receiver *receiver)
 	fsync(folder);
 }
 
-int note_change(struct receiver *receiver)
+int invalidate_old_record(struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;
 
-	if (receiver->has_changed || folder < 0)
+	if (receiver->old_record_invalid || folder < 0)
 		return 0;
 	AUTO_CLOSE int fd = openat(folder, "before", O_WRONLY | O_TRUNC | O_CLOEXEC);
 
 	if (fd < 0 ? errno != ENOENT : fsync(fd))
 		return -errno;
-	receiver->has_changed = true;
+	receiver->old_record_invalid = true;
 	return 0;
 }
 

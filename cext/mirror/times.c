@@ -20,8 +20,8 @@ void times_note(struct mirror *fs, struct inode *inode)
 	fs->times = inode;
 }
 
-// stream_lock held. Clears `times_dirty` before the caller reads the time. So no change is missed: if one comes after
-// that reading, times_note() finds the flag cleared, and lists the file again.
+// stream_lock held. Clears `times_dirty` before the caller reads the time. So no change is missed: if a change comes
+// later, times_note() finds the flag cleared, and lists the file again.
 static void unlist(struct inode *inode)
 {
 	*inode->times_at = inode->times_next;
@@ -37,7 +37,7 @@ static void send_unlisted(struct mirror *fs, struct inode *inode)
 	struct stat st;
 	struct change change = {.frame = {.op = WIRE_TIMES, .flags = WIRE_SET_MTIME}, .inode = inode};
 
-	// Reads the time under the lock. Else: 1. This thread reads a time. 2. Another sets a new time and sends it.
+	// Reads the time under the lock. Else: 1. This thread reads a time. 2. A worker sets a new time and sends it.
 	// 3. This thread sends the old time, and the peer keeps that.
 	HOLD_LOCK(&fs->stream_lock);
 	if (fd >= 0 && !inode_stat(fd, &st)) {
@@ -49,7 +49,7 @@ static void send_unlisted(struct mirror *fs, struct inode *inode)
 	inode_retire(fs, inode);
 }
 
-// Takes `inode` out of the list, or the first one if it is NULL. Returns it, or NULL if it was not there.
+// Takes `inode` out of the list, or the first inode if `inode` is NULL. Returns that inode, or NULL if not listed.
 static struct inode *take_listed(struct mirror *fs, struct inode *inode)
 {
 	HOLD_LOCK(&fs->stream_lock);

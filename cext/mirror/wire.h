@@ -18,8 +18,8 @@
 #define WIRE_PAYLOAD (WIRE_CHUNK + 1024)
 
 enum wire_op {
-	WIRE_PING = 1, // changes nothing; its ack shows the primary that the secondary lives
-	WIRE_BIND,     // `other` is the inode called name in directory `fid`
+	WIRE_PING = 1, // changes nothing; its ack shows the primary that the secondary is alive
+	WIRE_BIND,     // `other` is the inode that has the payload's name in directory `fid`
 	WIRE_UNBIND,   // `fid` is not used again
 	WIRE_CREATE,   // makes the regular file `other` in directory `fid`; uses name, mode, umask, uid, gid
 	WIRE_MKDIR,
@@ -81,7 +81,7 @@ enum ack_kind {
 	ACK_APPLIED = 1, // everything up to seq is in the secondary's file system
 	ACK_DURABLE,	 // the same, and the sync that is frame seq is on the secondary's disk
 	ACK_ERROR,	 // frame seq failed with `code`, and the primary must end the stream
-	ACK_ALIVE	 // nothing new, but the secondary lives. With a `code`: it waits for room on its disk
+	ACK_ALIVE	 // nothing new, but the secondary is alive. With a `code`: it waits for room on its disk
 };
 
 // Times are nanoseconds since 1901-12-13, the earliest time that ext4 and XFS know. 64 bits reach to the year 2486.
