@@ -9,7 +9,7 @@
 
 enum checksum_mode {
 	CHECKSUM_COPY = 0,   // make the target equal
-	CHECKSUM_VERIFY = 1, // compare and name what differs, change nothing
+	CHECKSUM_VERIFY = 1, // compare and report what differs, change nothing
 	CHECKSUM_DIFF = 2    // compare, count what CHECKSUM_COPY would send, measure the link
 };
 
@@ -23,9 +23,9 @@ enum checksum_finding {
 	CHECKSUM_MISSING = 1,	// the target lacks it
 	CHECKSUM_EXTRA = 2,	// only the target has it
 	CHECKSUM_TYPE = 3,	// file, directory, symlink, device: not the same kind of thing
-	CHECKSUM_DATA = 4,	// other contents, or another symlink or device
+	CHECKSUM_DATA = 4,	// the contents, the symlink's text or the device numbers differ
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
-	CHECKSUM_LINKS = 6,	// the file has other hard links on the target than on the source
+	CHECKSUM_LINKS = 6,	// the file's hard links differ between target and source
 	CHECKSUM_CHANGING = 7,	// it changed each time it was read, or a program had a file lease (F_SETLEASE)
 	CHECKSUM_UNREADABLE = 8 // the source cannot read it, or it is a mount point on either side
 };
@@ -59,11 +59,19 @@ struct checksum_options {
 	uint64_t only_bytes; // length of `only`
 };
 
-// The engine writes this while it runs, and others may read it at any time. The caller sets `stop` and both limits.
+enum checksum_phase {
+	CHECKSUM_PHASE_GREETING = 0,
+	CHECKSUM_PHASE_DIRECTORIES = 1, // the digests of directories are compared
+	CHECKSUM_PHASE_CONTENTS = 2,	// the entries and contents of directories that may differ are compared
+	CHECKSUM_PHASE_SYNC = 3,	// the target's changes and both memos are made durable
+	CHECKSUM_PHASE_DONE = 4
+};
+
+// The engine writes this while it runs; the caller may read it at any time. The caller sets `stop` and both limits.
 // Each field is read and written on its own. No other memory access depends on it.
 struct checksum_progress {
 	uint32_t stop;		   // not 0: the run ends soon
-	uint32_t phase;		   // 0 greeting, 1 comparing directories, 2 contents, 3 making durable, 4 done
+	uint32_t phase;		   // enum checksum_phase
 	uint64_t rate_bytes_s;	   // limit for contents that the source sends; 0: none
 	uint64_t read_bytes_s;	   // limit for contents that this side reads; 0: none
 	uint64_t files_seen;	   // names looked at

@@ -71,7 +71,7 @@ static inline struct digest take_digest(struct reader *r)
 	return d;
 }
 
-// Takes a string with its length in 16 bits before it, and ends it with a 0. Bad if it is longer than `room` - 1.
+// Takes a string with its length in 16 bits before it, and ends it with a 0. Sets `bad` if `to` is too small.
 static inline size_t take_string(struct reader *r, char *to, size_t room)
 {
 	size_t length = take_u16(r);

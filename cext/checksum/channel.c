@@ -15,11 +15,11 @@
 #include "../congestion.h"
 #include "channel.h"
 
-#define HEAD_SIZE     16u
-#define POLL_MS	      200
-#define PING_AFTER_NS 1000000000ull
-#define LAST_WORDS_NS 1000000000ull // how long a failed run goes on sending, to end its frame and say why
-#define LAZY_BYTES    2048u
+#define HEAD_SIZE	 16u
+#define POLL_MS		 200
+#define PING_AFTER_NS	 1000000000ull
+#define FAILURE_GRACE_NS 1000000000ull // how long a failed run goes on sending, to end its frame and say why
+#define LAZY_BYTES	 2048u
 
 uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a, size_t a_length, const void *b,
 		     size_t b_length)
@@ -69,7 +69,8 @@ static uint64_t heard_ns(const struct channel *channel)
 	return __atomic_load_n(&channel->last_heard_ns, __ATOMIC_RELAXED);
 }
 
-// Waits up to POLL_MS for room in the connection, which last took data at `since`. -1: waiting is of no use any more.
+// Waits up to POLL_MS until the connection is writable. `since`: when the caller's write began or last made progress.
+// -1: the run has failed, and the caller must stop sending.
 static int await_room(struct channel *channel, uint64_t since)
 {
 	struct run *run = channel->run;
@@ -77,7 +78,7 @@ static int await_room(struct channel *channel, uint64_t since)
 
 	if (run_stopping(run)) {
 		if (!channel->give_up_ns)
-			channel->give_up_ns = steady_ns() + LAST_WORDS_NS;
+			channel->give_up_ns = steady_ns() + FAILURE_GRACE_NS;
 		if (steady_ns() > channel->give_up_ns || __atomic_load_n(&channel->peer_has_failed, __ATOMIC_RELAXED))
 			return -1;
 	}
@@ -359,7 +360,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 	return channel->pinging ? 0 : run_fail(run, EAGAIN, "threads cannot be started");
 }
 
-// Tells the peer why the run failed, if the connection takes it within LAST_WORDS_NS.
+// Tells the peer why the run failed, if that message can be sent within FAILURE_GRACE_NS.
 static void say_failure(struct channel *channel)
 {
 	struct run *run = channel->run;

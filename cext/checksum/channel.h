@@ -15,7 +15,7 @@
 
 enum frame_type {
 	FRAME_HELLO = 1,
-	FRAME_PING, // the sender lives, and has nothing to say
+	FRAME_PING, // keep-alive, without a payload
 	FRAME_FAIL, // u32 errno, string: why the sender ends the run
 	// target to source
 	FRAME_START,   // u8 enum checksum_reads, then the fields of struct memo_plan
@@ -50,7 +50,7 @@ struct channel {
 	struct buffer waiting;	 // small frames that wait to be sent together
 	uint64_t send_key, send_number, last_sent_ns;
 	uint64_t give_up_ns; // when a failed run stops waiting for room; 0: it has not waited yet
-	int is_torn;	     // a frame is not sent in full, so the peer would take all that follows for damaged
+	int is_torn;	     // a frame was not sent in full, so the peer could not parse any later frame
 	// The peer has sent FRAME_FAIL, and reads no more. The receiving thread sets this, sending threads read it.
 	int peer_has_failed;
 	uint64_t receive_key, receive_number;
@@ -70,7 +70,7 @@ void channel_close(struct channel *channel);
 int channel_send(struct channel *channel, uint8_t type, const struct buffer *body);
 // The frame may wait until more follow: a system call and a wake-up cost more than a small frame.
 int channel_send_lazily(struct channel *channel, uint8_t type, const struct buffer *body);
-// Sends `data` behind `body` without a copy. The two must be split as fields_of() in channel.c expects.
+// Sends `body` and then `data`, without a copy. The two must be split as fields_of() in channel.c expects.
 int channel_send_with(struct channel *channel, uint8_t type, const struct buffer *body, const void *data,
 		      size_t length);
 // Waits for the next frame. Its body is valid until the next call. -1: the run has failed.

@@ -232,7 +232,7 @@ int job_ask(struct target *target, struct slot *slot)
 	return 1;
 }
 
-// Reads `want` bytes. What lies behind the file's end counts as zeros: it will be zeros once the file has its new size.
+// Reads `want` bytes. Bytes past the file's end count as zeros: they will be zeros once the file has its new size.
 static int read_or_zeros(int fd, unsigned char *data, size_t want, uint64_t offset)
 {
 	ssize_t have = read_fully(fd, data, want, offset);

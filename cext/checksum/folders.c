@@ -135,7 +135,7 @@ int file_again(struct target *target, const struct file_job *job)
 // Adds a directory to the memo, except its *busy* files: those that changed while they were compared. Otherwise one
 // busy file would make each later run read all of its neighbours. A scanner thread must not do this, because the
 // calling thread adds to `busy_files` without a lock.
-static void note_calm_files(struct target *target, const struct folder *folder)
+static void note_unchanged_files(struct target *target, const struct folder *folder)
 {
 	struct scan scan = {.run = &target->run,
 			    .memo = &target->memo,
@@ -158,7 +158,7 @@ void folder_done(struct target *target, struct folder *folder)
 		if (!folder->has_busy)
 			scan_for_memo(target, folder);
 		else if (is_last_sweep(target))
-			note_calm_files(target, folder);
+			note_unchanged_files(target, folder);
 	}
 	COUNT(run, dirs_done, 1);
 	free(folder->path);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Compares one name of the source's list with what has that name here. Changes nothing in the tree.
+// Compares one name of the source's list with the target's entry of that name. Changes nothing in the tree.
 #include <errno.h>
 #include <string.h>
 #include <unistd.h>
@@ -48,9 +48,16 @@ int xattrs_same(struct target *target, int fd, const char *name, const struct en
 	return 0;
 }
 
-// 1: the contents are the same, 0: they are not, 2: the blocks must be compared. -1 and errno.
-static int judge_data(struct target *target, struct listing *listing, const struct entry_message *wanted,
-		      const struct entry *mine)
+enum data_result {
+	DATA_ERROR = -1, // errno says why
+	DATA_DIFFERENT,
+	DATA_SAME,
+	DATA_COMPARE_BLOCKS // regular files of the same size that are not known to be equal
+};
+
+// Compares the text of a symbolic link, the numbers of a device, or the size and digest of a regular file.
+static enum data_result judge_data(struct target *target, struct listing *listing, const struct entry_message *wanted,
+				   const struct entry *mine)
 {
 	struct digest digest;
 	char text[LINK_BYTES];
@@ -58,22 +65,26 @@ static int judge_data(struct target *target, struct listing *listing, const stru
 	if (S_ISLNK(mine->meta.mode)) {
 		ssize_t length = readlinkat(listing->fd, mine->name, text, sizeof(text) - 1);
 
-		return length < 0 ? -1
-				  : (size_t)length == strlen(wanted->link_text) &&
-					!memcmp(text, wanted->link_text, (size_t)length);
+		if (length < 0)
+			return DATA_ERROR;
+		if ((size_t)length != strlen(wanted->link_text))
+			return DATA_DIFFERENT;
+		return memcmp(text, wanted->link_text, (size_t)length) ? DATA_DIFFERENT : DATA_SAME;
 	}
 	if (!S_ISREG(mine->meta.mode))
-		return mine->meta.major == wanted->meta.major && mine->meta.minor == wanted->meta.minor;
+		return mine->meta.major == wanted->meta.major && mine->meta.minor == wanted->meta.minor
+			   ? DATA_SAME
+			   : DATA_DIFFERENT;
 	if (mine->meta.size != wanted->meta.size)
-		return 0;
+		return DATA_DIFFERENT;
 	if (!mine->meta.size)
-		return 1;
+		return DATA_SAME;
 	if (wanted->kind != CONTENT_HASH)
-		return 2;
+		return DATA_COMPARE_BLOCKS;
 	AUTO_CLOSE int fd = scan_open(listing->fd, mine->name);
 
 	if (fd < 0)
-		return -1;
+		return DATA_ERROR;
 	if (target->run.options->from_disk)
 		read_past_cache(fd);
 	run_pace_reading(&target->run, mine->meta.size);
@@ -81,9 +92,9 @@ static int judge_data(struct target *target, struct listing *listing, const stru
 
 	COUNT(&target->run, bytes_hashed, mine->meta.size);
 	if (result < 0 && errno != EIO)
-		return -1;
-	// If the digests differ, or the disk cannot read all of it, most blocks may still be equal.
-	return result == 0 && digest_same(digest, wanted->digest) ? 1 : 2;
+		return DATA_ERROR;
+	// If the digests differ, or the disk cannot read the whole file, most blocks may still be equal.
+	return result == 0 && digest_same(digest, wanted->digest) ? DATA_SAME : DATA_COMPARE_BLOCKS;
 }
 
 // Whether the target's inode has hard links that the source's inode lacks. A write to it would change those files, too.
@@ -117,11 +128,12 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	struct digest key = memo_folder(&target->memo, listing->folder->path, listing->folder->source_inode);
 	unsigned int attempt = memo_knows(&target->memo, memo_stamp(&target->memo, key, mine));
 	int trusted = wanted->kind == CONTENT_KNOWN && attempt && attempt == wanted->attempt;
-	int same_xattrs = 1, same_data = 1;
+	int same_xattrs = 1;
+	enum data_result data = DATA_SAME;
 
 	if (!trusted) {
-		same_data = judge_data(target, listing, wanted, mine);
-		if (same_data < 0 || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
+		data = judge_data(target, listing, wanted, mine);
+		if (data == DATA_ERROR || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
 			if (errno == EAGAIN) { // a program has a file lease on it, or an attribute has just changed
 				verdict->is = NAME_CHANGING;
 				return 0;
@@ -140,9 +152,9 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 		return -1;
 	verdict->with_xattrs = !same_xattrs || !trusted;
 	verdict->other_meta = !meta_same(&wanted->meta, &mine->meta) || !same_xattrs;
-	if (S_ISREG(mine->meta.mode) && same_data != 1) {
+	if (S_ISREG(mine->meta.mode) && data != DATA_SAME) {
 		verdict->is = NAME_BLOCKS;
-	} else if (!same_data) {
+	} else if (data == DATA_DIFFERENT) {
 		verdict->is = NAME_NEW; // a symbolic link or device cannot be changed in place
 		verdict->finding = CHECKSUM_DATA;
 	} else if (verdict->other_meta) {

@@ -157,7 +157,7 @@ static int find_extra(void *context, int folder, const char *name)
 static int delete_extras(struct target *target, struct listing *listing)
 {
 	struct extras extras = {.target = target, .listing = listing};
-	// A new descriptor, because getdents64 would go on where the old one stands.
+	// Open the directory again, so that getdents64 starts at its first entry.
 	AUTO_CLOSE int fd = openat(listing->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
 	int result = fd < 0 ? -1 : tree_names(fd, &target->scratch, find_extra, &extras);
 

@@ -18,7 +18,7 @@
 
 #define FOLD  0x9e3779b97f4a7c15ull
 #define MAGIC "farmd record 1\n"
-// A memo of more than 67 million names is not loaded: a hostile peer that controls the secondary's caged process
+// A memo of more than 67 million names is not loaded: a hostile peer that controls the secondary's confined process
 // (../mirror/confine.c) can give the file any size.
 #define MOST_BYTES (1ll << 30)
 #ifndef XFS_SUPER_MAGIC
@@ -127,8 +127,8 @@ static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTE
 	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }
 
-// Opens a memo only if it is a regular file: the caged process can put anything into the memos' folder, and the agent
-// opens the memos outside of any cage. With O_CREAT, any other kind of file is replaced. -1 and errno.
+// Opens a memo only if it is a regular file: the confined process can put anything into the memos' folder, and the
+// agent, which is not confined, opens memos, too. With O_CREAT, a link or special file is replaced. -1 and errno.
 static int open_file(const struct memo *memo, const char *end, int flags)
 {
 	char path[PATH_BYTES], above[PATH_BYTES];
@@ -144,7 +144,7 @@ static int open_file(const struct memo *memo, const char *end, int flags)
 	return unlinkat(folder, name, 0) ? -1 : open_regular(folder, name, flags);
 }
 
-// Loads a memo. If it is missing, or of another directory, mount or boot, there is none, and everything is read.
+// Loads a memo. Leaves `set` empty if the file is missing, or was written for another directory, mount or boot.
 static int load(struct memo *memo, const char *end, struct memo_set *set, const struct head *now)
 {
 	struct head head;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The larger payloads. A decoder must take any bytes, since they come from a peer. It returns 0, or -1 for nonsense.
+// The larger payloads. A decoder must be safe for any bytes from the peer. It returns 0, or -1 if they are invalid.
 #ifndef CHECKSUM_MESSAGE_H
 #define CHECKSUM_MESSAGE_H
 
@@ -10,7 +10,7 @@ enum content_kind {
 	CONTENT_KNOWN = 1, // the source's memo proves it unchanged since `attempt`
 	CONTENT_HASH = 2,  // `digest` is that of the contents, or of a symbolic link's text
 	CONTENT_LARGE = 3, // to be compared block by block
-	CONTENT_SKIP = 4   // unreadable, changing, or a mount point: the target keeps its own; see skip_code()
+	CONTENT_SKIP = 4   // unreadable, changing, or a mount point: the target keeps its entry; see skip_code()
 };
 
 enum entries_flag {

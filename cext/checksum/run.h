@@ -21,7 +21,7 @@
 #define NAME_BYTES  256u
 #define MOST_SWEEPS 3 // most listings of a directory that keeps changing
 
-// Nothing passes while `allowed_bytes` is negative. Guarded by the run's lock.
+// A token bucket: threads wait while `allowed_bytes` is negative. Guarded by the run's lock.
 struct rate_limiter {
 	double allowed_bytes;
 	uint64_t filled_ns; // when `allowed_bytes` was last topped up

@@ -44,7 +44,7 @@ struct examined {
 // even if the memo proves them unchanged. 0, or -1 and errno if the entry is changing: see skip() in scan.c.
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
 	    struct examined *found);
-// Opens a file for reading, without a new access time where that is allowed.
+// Opens a file for reading, with O_NOATIME if that is permitted.
 int scan_open(int folder, const char *name);
 // Reads the whole directory. 0, or -1 and errno.
 int scan_folder(struct scan *scan, int root, struct scratch *scratch);

@@ -229,7 +229,7 @@ static void serve(void *context, void *item, struct scratch *scratch)
 	free(request);
 }
 
-// What is excluded stays on this node, whatever the target asks for.
+// Fails the run if the target asks for an excluded path: such files must not leave this node.
 static int check_path(struct source *source, const char *path)
 {
 	const char *excluded = source->run.options->excluded;
@@ -319,7 +319,7 @@ static int start(struct source *source, struct frame *frame)
 		return run_fail(&source->run, EPROTO,
 				"the peer sent invalid data: settings of the comparison that cannot be read");
 	source->started = 1;
-	source->run.progress->phase = 1;
+	source->run.progress->phase = CHECKSUM_PHASE_DIRECTORIES;
 	if (memo_begin(&source->memo, &plan, 1))
 		return -1;
 	if (source->run.selection.active)
@@ -343,14 +343,14 @@ static int converse(struct source *source)
 		case FRAME_LIST:
 		case FRAME_SEGMENT:
 		case FRAME_PROBE:
-			source->run.progress->phase = 2;
+			source->run.progress->phase = CHECKSUM_PHASE_CONTENTS;
 			if (!source->started || accept_request(source, &frame))
 				return run_fail(
 				    &source->run, EPROTO,
 				    "the peer sent invalid data: a request before the comparison had started");
 			break;
 		case FRAME_COMMIT:
-			source->run.progress->phase = 3;
+			source->run.progress->phase = CHECKSUM_PHASE_SYNC;
 			if (memo_flush(&source->memo))
 				return -1;
 			memo_commit(&source->memo);
@@ -358,7 +358,7 @@ static int converse(struct source *source)
 				return -1;
 			break;
 		case FRAME_BYE:
-			source->run.progress->phase = 4;
+			source->run.progress->phase = CHECKSUM_PHASE_DONE;
 			return 0;
 		default:
 			return run_fail(

@@ -203,7 +203,7 @@ static int compare_folders(struct target *target, const struct digest theirs[2])
 	struct memo_plan plan;
 	AUTO_BUFFER body = {0};
 
-	target->run.progress->phase = 1;
+	target->run.progress->phase = CHECKSUM_PHASE_DIRECTORIES;
 	// The target begins its memo first: the attempt's number must be in that file before the source uses it.
 	if (make_plan(target, theirs, &plan) || memo_begin(&target->memo, &plan, 0))
 		return -1;
@@ -282,7 +282,7 @@ static int ask_more(struct target *target)
 
 static int reconcile_folders(struct target *target)
 {
-	target->run.progress->phase = 2;
+	target->run.progress->phase = CHECKSUM_PHASE_CONTENTS;
 	// Files that this run writes have a ctime after the run began. They may go into the memo anyway, because
 	// make_durable() waits for SLACK_NS at the end.
 	target->memo.before_ns = INT64_MAX;
@@ -294,7 +294,8 @@ static int reconcile_folders(struct target *target)
 		todo_free(&target->todo);
 		target->todo = target->again;
 		memset(&target->again, 0, sizeof(target->again));
-		// The next sweep may write other contents into a directory that still waits for scan_for_memo().
+		// Finish the jobs of scan_for_memo() now. Otherwise a scanner could add a file to the memo while the
+		// next sweep overwrites that file.
 		pool_wait(&target->scanners);
 	}
 	return 0;
@@ -330,7 +331,7 @@ static int make_durable(struct target *target)
 	struct run *run = &target->run;
 	uint64_t since = steady_ns();
 
-	run->progress->phase = 3;
+	run->progress->phase = CHECKSUM_PHASE_SYNC;
 	int code = -parts_sync(&run->parts);
 
 	if (code)
@@ -342,7 +343,7 @@ static int make_durable(struct target *target)
 	while (!target->committed)
 		if (take_frame(target))
 			return -1;
-	if (target->memo.attempt && run->progress->dirs_done) // even a dropped memo may have left its file
+	if (target->memo.attempt && run->progress->dirs_done) // also after drop_partial(): its unlink may fail
 		wait_for_slack(since);
 	memo_commit(&target->memo);
 	return 0;
@@ -362,7 +363,7 @@ static int carry_out(struct target *target, const struct digest theirs[2])
 		return -1;
 	if (target->writes && make_durable(target))
 		return -1;
-	target->run.progress->phase = 4;
+	target->run.progress->phase = CHECKSUM_PHASE_DONE;
 	return channel_send(&target->channel, FRAME_BYE, NULL);
 }
 

@@ -4,6 +4,7 @@
 // The target leads the run: compares directories by digest, asks for the lists of those that differ, then for the
 // blocks of files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and
 // hash.
+// A *sweep* lists all directories that may differ. The next sweep lists again those directories that changed meanwhile.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -84,11 +85,11 @@ struct target {
 	struct scratch scratch;	       // of the thread that talks to the source
 	pthread_mutex_t lock;	       // guards `todo` while the scanners compare directories
 	struct todo todo, again;       // directories to list in this sweep (`todo`), and in the next (`again`)
-	unsigned int sweep;	       // each sweep lists all of `todo`; then `again` becomes `todo`
+	unsigned int sweep;	       // from 0. Each sweep lists all of `todo`; then `again` becomes `todo`
 	struct hashset made;	       // directories that this run made; their metadata are not reported
 	struct hashset busy_files;     // inode_key() of files whose contents changed in the final sweep
 	struct hashset equal_files;    // equal_key() of large files that the next sweep need not compare
-	// One table for each directory of a mirror of several (a *part*: ../parts.h), because two file systems may use
+	// One table for each replicated directory (a *part*: ../parts.h), because two file systems may use
 	// the same inode number.
 	struct links links[1 + PARTS_MAX];
 	struct slot slots[WINDOW];
@@ -128,7 +129,7 @@ struct scan_job *scan_job(const char *folder);
 void scan_for_memo(struct target *target, const struct folder *folder);
 // The directory changed meanwhile: lists it again in the next sweep, or reports it after the last.
 int folder_again(struct target *target, struct folder *folder, const char *name);
-// The same if only the contents of this file changed.
+// As folder_again(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 void folder_done(struct target *target, struct folder *folder);
@@ -143,17 +144,17 @@ static inline struct digest name_key(struct target *target, const char *name)
 	return digest_of(&target->run.secret, name, strlen(name));
 }
 
-// judge.c: compares one name of the source's list with what is here
+// judge.c: compares an entry of the source's list (`wanted`) with the target's entry of that name (`mine`)
 struct verdict {
 	enum {
 		NAME_EQUAL,
 		NAME_FOLDER, // a directory on both sides, which is compared when it is listed itself
 		NAME_UNREADABLE,
 		NAME_CHANGING, // one side could not read it just now
-		NAME_LINK,     // must be another name of a file that is here already
+		NAME_LINK,     // must become a hard link to a file that this run has met under another name
 		NAME_NEW,      // must be made
 		NAME_BLOCKS,   // contents must be compared
-		NAME_META      // has other metadata
+		NAME_META      // only the metadata differ
 	} is;
 	uint32_t finding; // to be reported; 0: none
 	int code;	  // errno of an unreadable name

@@ -13,7 +13,7 @@
 #include "../bulk.h"
 #include "tree.h"
 
-// Opens without a new access time, which only the file's owner and root may do; for others it opens normally.
+// Opens with O_NOATIME. Only the file's owner and root may use that flag, so after EPERM this opens without it.
 static int open_quietly(int root, const char *path, int flags)
 {
 	int fd = open_below(root, path, flags | O_NOATIME);

@@ -40,13 +40,13 @@ struct entry {
 	struct local local;
 };
 
-// Opens a directory for reading. -1 and errno; EXDEV: it is behind a mount or outside; ENOTDIR: also if it is a
-// symbolic link, or behind one.
+// Opens a directory for reading. -1 and errno; EXDEV: the path enters another mount or leaves `root`;
+// ENOTDIR: also if a component of the path is a symbolic link.
 int tree_open_folder(int root, const char *folder);
 int tree_open_file(int root, const char *path, int flags);
 // 0, or -1 and errno.
 int tree_stat(int folder, const char *name, struct entry *entry);
-// Whether a path from a peer consists of good names between single slashes, or is "".
+// Whether a path from a peer is "", or consists of names that name_is_good() accepts, joined by single slashes.
 int folder_is_good(const char *folder, size_t length);
 
 typedef int (*tree_visit)(void *context, int folder, const struct entry *entry, struct scratch *scratch);
@@ -66,8 +66,8 @@ int tree_names(int folder, struct scratch *scratch, int (*visit)(void *context, 
 // Writes "folder/name" to `to`; a `folder` or `name` of "" is left out. -1 if it does not fit.
 int path_join(char to[PATH_BYTES], const char *folder, const char *name);
 
-// From now on this read-only descriptor shows what the disk has. After a failed write the page cache shows data that
-// the disk lacks. Where a file system cannot read past its cache, nothing changes.
+// Sets O_DIRECT on a read-only descriptor, because after a failed write the page cache shows data that the disk lacks.
+// Does nothing if the file system does not support O_DIRECT.
 void read_past_cache(int fd);
 // The digest of a file of `size` bytes. 0; 1 if its size has changed meanwhile; -1 and errno.
 // `io` is a buffer of IO_SIZE bytes.

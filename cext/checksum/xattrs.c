@@ -164,8 +164,8 @@ int xattrs_write(int fd, const struct buffer *wanted)
 		return 0;
 	if (errno != ENOSPC)
 		return -1;
-	// On ext4 all attributes of a file share little room, and old values may be in the way. Without them the new
-	// ones fit as on the source. What cannot be removed, such as a label of SELinux, is overwritten.
+	// ext4 limits the total size of a file's attributes, so old and new values may not fit together. Remove the old
+	// attributes and try again. An attribute that cannot be removed, such as an SELinux label, is overwritten.
 	for (char *at = names; at < names + length; at += strlen(at) + 1)
 		remove_attribute(fd, at);
 	return give_all(fd, wanted);

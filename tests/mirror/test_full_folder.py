@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirrorfile import WANTED
-from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFIED
+from farmd.mirror.datapath.copystate import UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flagfile import FlagFile
 from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.power import VolatileDisk
@@ -98,7 +98,7 @@ def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
                 one.ctl("stop")
             two.ctl("stop")
         if how == "by the primary":
-            FlagFile(two.state / "m" / VERIFIED).clear()
+            FlagFile(two.state / "m" / VERIFY_FINDING).clear()
         two.start()
         two.wait("knowing it again", lambda status: "found 1 difference" in status["trouble"])
 

@@ -21,7 +21,7 @@ from farmd.config.mirrorfile import FILE, load, remember, size
 from farmd.daemon.mirrors import Mirrors
 from farmd.doctor import ask_farm, farm
 from farmd.host.launch import PlainProcesses
-from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFIED, check_removal
+from farmd.mirror.datapath.copystate import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.kernelmounts import top
@@ -230,7 +230,7 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
     FlagFile(folder / UNTRUSTED).set()
     assert "files may be damaged" in warnings(whole)
     assert "verify" not in warnings(whole)
-    FlagFile(folder / VERIFIED).set()
+    FlagFile(folder / VERIFY_FINDING).set()
     assert "the last verify found differences" in warnings(whole)
 
 

@@ -7,7 +7,7 @@ import errno
 from pathlib import Path
 from unittest.mock import MagicMock, patch
 
-from farmd.mirror.datapath.copystate import VERIFIED
+from farmd.mirror.datapath.copystate import VERIFY_FINDING
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.node.lastverify import LastVerify
@@ -57,7 +57,7 @@ def test_a_damaged_flag_still_says_that_the_mirror_was_bypassed(tmp_path: Path) 
 
 def test_a_damaged_finding_still_doubts_the_copy(tmp_path: Path) -> None:
     _on_node_two(tmp_path)[1].handlers["verified"](FINDING)
-    _flip(tmp_path / VERIFIED, (tmp_path / VERIFIED).read_bytes().index(b"1, "))  # "0 differences"
+    _flip(tmp_path / VERIFY_FINDING, (tmp_path / VERIFY_FINDING).read_bytes().index(b"1, "))  # "0 differences"
 
     restarted, _ = _on_node_two(tmp_path)
 

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Opens files below a replicated directory, by name or by handle. Names are opened by C (`cext/beneath.h`).
 
-A handle is four bytes of type and then what the file system gave. Names are bytes, relative to the directory.
+A handle is the result of name_to_handle_at(2): `handle_type` in four bytes, then `f_handle`. Names are bytes, relative
+to the directory.
 
 A mirror of several directories has one root above them (`cext/parts.h`), and each directory is a *part*. A path then
 begins with the name of its part, and the upper half of a handle's type is the part's number. Part 0 is that root. In a
@@ -59,7 +60,7 @@ def opened(root: int, path: bytes, flags: int, *, also: tuple[int, ...] = ()) ->
 
 
 def pack(kind: int, raw: bytes) -> bytes:
-    """A handle as one string of bytes."""
+    """Join a handle's `handle_type` (`kind`) and `f_handle` (`raw`) into one string of bytes."""
     return _TYPE.pack(kind) + raw
 
 
@@ -159,7 +160,7 @@ def remove_tree(path: Path) -> None:
 
 
 def remove_private(path: Path, inside: str) -> None:
-    """Remove a `private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
+    """Remove a `links.private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
 
     Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
     """

@@ -21,7 +21,7 @@ from farmd.mirror.datapath.native import library
 SYSTEM = ("/usr", "/lib", "/lib64", "/etc/ssl/openssl.cnf", "/proc/sys", "/proc/self/fd", "/proc/self/fdinfo")
 """What the confined process can still read, and not write. It needs the boot id from /proc/sys.
 
-Not all of /proc/self: `exe` and `map_files` lead to Python and its libraries on the host's mounts, which take writes.
+Not all of /proc/self: `exe` and `map_files` lead to Python and its libraries on the host's mounts, which are writable.
 Not all of /etc/ssl: it has the server's private keys.
 """
 _CLONE_NEWPID = 0x20000000
@@ -67,11 +67,11 @@ def pipe_to_log() -> int:
 
 
 def confine(root: int, receiver_folder: int = -1, readable: tuple[Path, ...] = (), log: int | None = None) -> None:
-    """From now on paths let this process write only below `root` and `receiver_folder`, and in its own tmpfs.
+    """Confine this process: by path it can then write only below `root` and `receiver_folder`, and in its own tmpfs.
 
     By file handle it still reaches every file on the file system of `root`: see the risks in mirror-node.md.
     The process can still read Python, the system's libraries and `readable`, and sees little else. `root` and
-    `receiver_folder` keep their numbers. Call this in a process from `start_in_pid_namespace`, while that process has
+    `receiver_folder` keep their descriptor numbers. Call this in a process from `start_in_pid_namespace`, while it has
     one thread. After a KernelError the process must end.
 
     Of the other descriptors only pipes and sockets stay usable, so a log file is lost. `log` becomes standard output

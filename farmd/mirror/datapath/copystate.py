@@ -18,7 +18,7 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 BEFORE = "receiver/before"
 """The file with the copy's record from before a resync. The receiving process empties it before any change."""
 SNAPSHOT = "snapshot"
-"""The file with the record of the copy's snapshot. The snapshot's folder has the same word in its name."""
+"""The file with the record of the copy's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
 UNTRUSTED = "receiver/untrusted"
 """This flag says that the copy's disk has failed a read or a write.
 
@@ -30,13 +30,18 @@ MUST_COMPARE_ALL = "repairing"
 
 `directories.distrust_uncovered_copies` sets it, and so does the agent in four cases:
 
-- during a repair, because no log names half-repaired files;
-- at its start, if this node holds a copy that programs could write to: a directory has no cover, or BYPASSED is set;
-- while it waits for the data path to write "everything" into the journal;
-- in place of writing "everything" into the journal, if a killed data path may still write the journal once more.
+- during a repair, because the activity log does not name half-repaired files;
+- at its start, if programs may have written to this node's copy without the mirror: a directory has no cover now, or
+  the flag `covers.BYPASSED` says that such writes were possible earlier;
+- while it waits for the data path to mark everything as out of sync in the activity log's journal;
+- in place of writing that mark, if a killed data path may still write the journal once more.
 """
-VERIFIED = "verified"
-"""This flag is set while the last verify has a finding. Its detail is the finding (`farmd.mirror.node.lastverify`)."""
+VERIFY_FINDING = "verified"
+"""This flag is set if the last verify found differences between the copies, or could not compare all files.
+
+Despite the file's name, the flag is clear after a verify that found the copies equal. `FlagFile.detail` holds the
+counts as JSON (`farmd.mirror.node.lastverify`).
+"""
 _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
 
 
@@ -57,7 +62,7 @@ def read_record(path: Path) -> MirrorRecord | None:
 
 
 def beside(directory: Directory, what: str) -> Path:
-    """A hidden folder beside a replicated directory, mostly on the same file system."""
+    """A hidden folder beside a replicated directory, usually on the same file system."""
     path = Path(directory.path)
     return path.with_name(f".{path.name}.farmd-{what}")
 
@@ -85,7 +90,7 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         said.append("If the other node has been primary without this one, this copy lacks what was written there")
     if FlagFile(folder / UNTRUSTED).is_set:
         said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
-    if FlagFile(folder / VERIFIED).is_set:
+    if FlagFile(folder / VERIFY_FINDING).is_set:
         said.append("Warning: the last verify found differences between the copies, or could not compare all files")
     if has_snapshot:
         places = ", ".join(str(beside(each, SNAPSHOT)) for each in config.directories)

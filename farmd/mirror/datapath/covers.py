@@ -37,7 +37,7 @@ from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.inuse import users
 from farmd.mirror.datapath.kernelmounts import (
     COVER,
-    FILE_SYSTEM,
+    FUSE_TYPE,
     bind,
     bind_below,
     bind_read_only,
@@ -55,10 +55,11 @@ NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 _COVERED_IN = "covered-in"
 """This file in the mirror's folder names the boot in which the last cover was made."""
 BYPASSED = "bypassed"
-"""This flag file in the mirror's folder names a directory that something has used without the mirror.
+"""This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
 
-It is also set if the cover has failed at boot: nothing then watches which programs use the directory.
-It stays set until this copy is promoted, or a resync has overwritten it.
+The flag is set if `inuse.users` finds a backing directory in use, or if a directory cannot be covered at boot.
+`FlagFile.detail` holds the directory's path, if that is known.
+The flag stays set until this copy is promoted, or a resync has overwritten it.
 """
 
 
@@ -73,7 +74,7 @@ def copy(folder: Path, directory: Directory) -> Path:
 
 
 def cover(config: MirrorConfig, folder: Path) -> None:
-    """Cover every directory that is not covered yet. Only with the agent's lock held.
+    """Cover every directory that is not covered yet. The caller must hold the agent's lock.
 
     Raises Refused if something uses a backing directory (see `inuse.users`): what it writes there would be lost.
     """
@@ -104,7 +105,7 @@ def had_cover(folder: Path) -> bool:
 
 
 def open_copies(config: MirrorConfig, folder: Path) -> None:
-    """Mount the backing directories in `folder`, without uncovering them. Only with the agent's lock held."""
+    """Mount the backing directories in `folder`, without uncovering them. The caller must hold the agent's lock."""
     close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(folder / APART):
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
@@ -153,7 +154,7 @@ def close_copies(folder: Path) -> None:
 
 @contextmanager
 def closed_after_failure(folder: Path) -> Iterator[None]:
-    """If the agent cannot start, close the copies. Their mounts would keep a wrongly mounted disk in use."""
+    """If the agent cannot start, call `close_copies`. The mounts would keep a wrongly mounted disk in use."""
     try:
         yield
     except (FarmError, OSError):
@@ -228,7 +229,7 @@ def _moved(table: MountTable, path: Path) -> Refused:
 
 
 def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
-    """While the agent runs: cover again what somebody uncovered. Returns those paths. Raises FarmError.
+    """While the agent runs: cover each directory that has lost its cover. Returns those paths. Raises FarmError.
 
     A person who finds the directory empty may mount its disk again, above the cover. That uncovers it, too.
     """
@@ -286,8 +287,8 @@ def remounted_read_only(config: MirrorConfig) -> list[Path]:
 def uncover(config: MirrorConfig, folder: Path) -> None:
     """Remove the covers, and what is mounted in `folder`: the directories are ordinary ones again.
 
-    Only with the agent's lock held. Raises KernelError if something stays mounted. Then `folder` must not be deleted:
-    the mount `backing` in it leads to the person's own files.
+    The caller must hold the agent's lock. Raises KernelError if something stays mounted. Then `folder` must not be
+    deleted: the mount `backing` in it leads to the replicated files.
     """
     for path in config.paths:
         unmount_all(path, _is_cover)
@@ -301,7 +302,7 @@ def _hides(found: list[Mount], *, is_image: bool) -> bool:
     """Whether the mounts at a path hide the backing directory: the uppermost is a cover or the mirror's own."""
     if is_image and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
         return any(map(_is_cover, found))  # On the primary the image's ext4 is mounted over the cover.
-    return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FILE_SYSTEM)
+    return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FUSE_TYPE)
 
 
 def is_covered(path: Path) -> bool:

@@ -23,7 +23,7 @@ from farmd.mirror.datapath import beneath, covers
 from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flagfile import FlagFile
-from farmd.mirror.datapath.kernelmounts import COVER, abort, layers, remove_dead, top
+from farmd.mirror.datapath.kernelmounts import COVER, abort, layers, top, unmount_fuse
 
 POINT = "mount"
 """The mount point of the FUSE file system, in the mirror's folder. Bind mounts show it at the directories' paths."""
@@ -62,7 +62,7 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
 
 
 def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
-    """Before covering: let each mirror in `state` compare everything if programs could have written to its copy.
+    """Before covering: set MUST_COMPARE_ALL for each mirror in `state` whose copy programs could have written to.
 
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
@@ -129,7 +129,7 @@ def clear(config: MirrorConfig, folder: Path) -> None:
     abort(folder / POINT)
     moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
     for path in (*config.paths, *moved, folder / POINT):
-        remove_dead(path)
+        unmount_fuse(path)
 
 
 def open_root(config: MirrorConfig, folder: Path) -> int:

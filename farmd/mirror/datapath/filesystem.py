@@ -97,8 +97,8 @@ class DataEvent:
 class MountSettings:
     """How a primary is mounted.
 
-    `peer_ms`: after this silence the peer is lost. `lag_bytes`: changes wait while more than this many bytes are
-    unacknowledged.
+    `peer_ms`: the peer counts as lost after this many milliseconds of silence.
+    `lag_bytes`: changes wait while more than this many bytes are unacknowledged.
     """
 
     backing: Path
@@ -134,7 +134,7 @@ SEE_LOG = "See `journalctl -u 'farm-mirror@*'`"
 _MOST_UNKNOWN_NAMES = 4096
 """`unknown_names` returns at most this many files.
 
-If one of the other files changes, the data path drops the peer, and the peer connects again.
+If a file that was left out changes, the data path drops the peer, and the peer connects again.
 """
 
 
@@ -226,7 +226,7 @@ class MirrorFileSystem:
         self._lib.mirror_thaw(self._fs)
 
     def unknown_names(self) -> set[bytes]:
-        """Handles (`beneath.pack`) of files that have a name, but none that the data path knows."""
+        """Handles (`beneath.pack`) of files that are still linked, but only under names unknown to the data path."""
         buffer = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
         count = self._lib.mirror_unknown_names(self._fs, buffer, _MOST_UNKNOWN_NAMES)
         self._check(count, "files without a known name", "See that this server has free memory.")

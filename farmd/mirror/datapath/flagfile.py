@@ -23,7 +23,7 @@ from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")
 _HEAD = b"yes %08x\n"
-"""The file of a set flag begins so, with the checksum of the detail. The detail follows, and then zeros.
+"""The first line of a set flag's file, with the CRC-32 of `FlagFile.detail`. The detail follows, and then zeros.
 
 The receiver (`syncs.c`) writes only `yes`: that flag is set, and has no detail.
 """
@@ -48,7 +48,7 @@ class FlagFile:
 
     @property
     def detail(self) -> bytes:
-        """What `set` was given; empty if the flag is clear or its file is damaged."""
+        """The bytes that were passed to `set`; empty if the flag is clear or its file is damaged."""
         content = self._read()
         detail = content[_HEAD_BYTES:].rstrip(b"\0")
         return detail if content.startswith(_HEAD % zlib.crc32(detail)) else b""
@@ -66,7 +66,7 @@ class FlagFile:
     def _read(self) -> bytes:
         with suppress(OSError):
             try:
-                with self._open(os.O_RDONLY | os.O_NOATIME) as fd:  # A new access time could wait for a hanging disk.
+                with self._open(os.O_RDONLY | os.O_NOATIME) as fd:  # An atime update could block on a hanging disk.
                     return os.read(fd, _FILE_BYTES + 1)
             except FileNotFoundError:
                 return _CLEAR

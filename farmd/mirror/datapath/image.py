@@ -39,7 +39,7 @@ _FITHAW = 0xC0045878
 _CONFIG = struct.Struct("=II40xIIII64s64x32x16x64x")
 """struct loop_config of <linux/loop.h>; the fields that stay zero are padding here."""
 _READ_ONLY = {"ro", "emergency_ro"}
-"""Options of an ext4 after an error. Newer kernels show the second one beside `rw`."""
+"""Options of an ext4 after an error. Newer kernels show `emergency_ro` beside `rw`."""
 _TRIES = 20
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 
@@ -74,7 +74,7 @@ class Image:
             return True
 
     def unmount(self) -> None:
-        """Write everything and unmount the ext4. Raises KernelError while programs use it."""
+        """Sync and unmount the ext4. Raises KernelError while programs use it."""
         while self.is_mounted():
             self._thaw()
             # If a program stays in the directory, `close` follows. Sync now, so that `close` has little to write.
@@ -83,7 +83,7 @@ class Image:
             _umount(self._directory, 0)
 
     def close(self) -> None:
-        """Write everything, and then `drop`.
+        """Sync the ext4 and shut it down, then call `drop`.
 
         The ext4 may live on in another mount, such as a container's. Programs there must get errors, too, and what
         they have written must reach the peer. So this mounts the ext4 again, to reach it.
@@ -96,7 +96,7 @@ class Image:
         self.drop()
 
     def drop(self) -> None:
-        """Take the ext4 away at once. Open files answer errors from now on, and nothing more is written."""
+        """Shut the ext4 down without a flush, and unmount it lazily. Programs get errors on their open files."""
         while self.is_mounted():
             self._shut_down(_NO_LOG_FLUSH)
             _umount(self._directory, _DETACH)

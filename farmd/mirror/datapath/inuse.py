@@ -43,7 +43,7 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
         if target.is_relative_to(directory):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
             return covered is None or link.samefile(covered / target.relative_to(directory))
-        return not _passes(target, ignored) and _is_reached_otherwise(link, target, real)
+        return not _contains(target, ignored) and _is_reached_otherwise(link, target, real)
 
     def inside(path: Path) -> Path | None:
         if path.is_relative_to(directory):
@@ -56,7 +56,7 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
         if (below := inside(path)) is not None and os.path.lexists(real / below):
             found.append(name)
     if covered:
-        found += _second_ways(tables, directory, home, ignored)
+        found += _other_writable_mounts(tables, directory, home, ignored)
     return list(dict.fromkeys(found))[:_MOST_NAMED]
 
 
@@ -92,7 +92,7 @@ def _own_processes() -> set[Path]:
 
 
 def _name(process: Path) -> str:
-    name = (process / "comm").read_text(errors="replace").strip()  # Any user chooses it, and root's terminal shows it.
+    name = (process / "comm").read_text(errors="replace").strip()  # A user may put terminal escapes into the name.
     return f"{''.join(each if each.isprintable() else '?' for each in name)} (pid {process.name})"
 
 
@@ -169,7 +169,7 @@ def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
 
 
 def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path]]:
-    """What writes to files or folders although no program has them open: a name for people, and the path."""
+    """Each loop device, swap file and overlay: its description for people, and the path that the kernel writes to."""
     for file in Path("/sys/block").glob("loop*/loop/backing_file"):
         with suppress(OSError):  # it was detached meanwhile
             path = Path(os.fsdecode(file.read_bytes().removesuffix(b"\n")))
@@ -192,7 +192,7 @@ def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str,
 
 
 def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
-    """The mounts of every other namespace, and words that name a program in it."""
+    """For every other mount namespace: " of NAME (pid N)" for a process in it, and its mount table."""
     seen = {Path("/proc/self/ns/mnt").readlink()}
     for process in processes:
         with suppress(OSError):  # it has ended meanwhile
@@ -201,7 +201,7 @@ def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
                 seen.add(namespace)
 
 
-def _second_ways(
+def _other_writable_mounts(
     tables: list[tuple[str, MountTable]], directory: Path, home: DirectoryLocation | None, ignored: str
 ) -> Iterator[str]:
     """Names of the writable mounts that show the directory, or something in it, at another place.
@@ -218,11 +218,11 @@ def _second_ways(
         for entry in table.entries:
             if entry.is_writable and _inside(entry.location(entry.path), home) is not None:
                 below = table.location_below(entry)
-                if below not in below_own and _inside(below, home) is None and not _passes(entry.path, ignored):
+                if below not in below_own and _inside(below, home) is None and not _contains(entry.path, ignored):
                     yield f"the mount at {entry.path}{whose}"
 
 
-def _passes(path: Path, names: str) -> bool:
+def _contains(path: Path, names: str) -> bool:
     return f"/{names.strip('/')}/" in f"{path}/"
 
 

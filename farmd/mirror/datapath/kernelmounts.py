@@ -29,7 +29,8 @@ from farmd.base.handles import scoped, through, through_for_others
 from farmd.base.links import open_folder
 from farmd.base.mounttable import Mount, MountTable
 
-FILE_SYSTEM = "fuse.farmd-mirror"
+FUSE_TYPE = "fuse.farmd-mirror"
+"""The file system type (`Mount.kind`) of a mirror's FUSE mount."""
 COVER = "farmd-cover"
 """A mount with this source is a cover."""
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
@@ -73,7 +74,7 @@ class BindMounts:
                 if code == 0:
                     gone.append(path)
                 elif asked or code != errno.EAGAIN:
-                    for each in gone:  # a program began to use this one between the rounds: mount the others again
+                    for each in gone:  # a program began to use `path` between the rounds: mount the others again
                         bind(self._sources[each], each)
                     return str(path)
         return ""
@@ -81,27 +82,27 @@ class BindMounts:
     def unmount_now(self) -> None:
         """Unmount all directories at once. Open files there stay usable until the data path ends."""
         for path in self._sources:
-            remove_dead(path)
+            unmount_fuse(path)
 
 
-def remove_dead(directory: Path) -> None:
-    """Unmount every mirror's FUSE mount at `directory`. It does not check whether that mirror still runs."""
-    unmount_all(directory, lambda mount: mount.kind == FILE_SYSTEM)
+def unmount_fuse(directory: Path) -> None:
+    """Lazily unmount the mirror FUSE mounts that are uppermost at `directory`, even if their data path still runs."""
+    unmount_all(directory, lambda mount: mount.kind == FUSE_TYPE)
 
 
 def abort(directory: Path) -> None:
-    """If a mirror is mounted at `directory`, let all its operations fail, also those that its data path has begun."""
+    """If a mirror is mounted at `directory`, unmount it and abort its FUSE connection: pending requests fail, too."""
     if is_ours(directory):
         _unmount(directory, _FORCE | _DETACH)
 
 
 def is_ours(directory: Path) -> bool:
     """Whether the uppermost mount at `directory` is a mirror's."""
-    return top(directory).kind == FILE_SYSTEM
+    return top(directory).kind == FUSE_TYPE
 
 
 def top(directory: Path) -> Mount:
-    """The uppermost mount at `directory`."""
+    """The uppermost mount at `directory`; an empty `Mount` if nothing is mounted there."""
     return (Mount(), *layers(directory))[-1]
 
 
@@ -118,7 +119,7 @@ def mounted_in(folder: Path) -> list[Path]:
 def restrictions_at(directory: Path) -> int:
     """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below covers and mirrors."""
     way = [each for each in MountTable().way_to(directory) if each.mount.source != COVER]
-    return next((each.restrictions for each in reversed(way) if each.mount.kind != FILE_SYSTEM), 0)
+    return next((each.restrictions for each in reversed(way) if each.mount.kind != FUSE_TYPE), 0)
 
 
 def bind(source: Path, directory: Path) -> None:
@@ -216,7 +217,7 @@ def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:
 
 
 def mount_empty_tmpfs(directory: Path) -> None:
-    """Mount an empty file system, in which other mounts can have their places. Raises OSError."""
+    """Mount an empty tmpfs to hold mount points. Raises OSError."""
     _mount("farmd-apart", directory, "tmpfs", _NOSUID | _NODEV | _NOEXEC, "size=64k,mode=0700")
     _mount(None, directory, None, _PRIVATE)
 

@@ -8,8 +8,9 @@ from functools import lru_cache
 from typing import Any
 
 PIECE_BYTES, PIECES = 1 << 16, 1 << 24
-"""The pieces in which the receiver notes its writes for a trial (`cext/mirror/pause.c`).
+"""The size and the number of the *pieces*: the ranges of a file that the receiver marks when it writes to them.
 
+A trial (a test start of the application) copies the marked pieces of an image again: see `cext/mirror/pause.c`.
 In a file above 1 TiB, pieces that are `PIECES` apart have the same number.
 """
 MOST_PIECES = 8192

@@ -26,7 +26,7 @@ from farmd.mirror.datapath.kernelmounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
 
 KEEPS_IMAGE = "keeps its image"
-"""farmd looks for these words in the last line of this process."""
+"""farmd looks for these words in the last line that this process prints."""
 
 
 def remove(folder: Path) -> bool:
@@ -42,13 +42,13 @@ def remove(folder: Path) -> bool:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
-            has_files = _give_back(config, folder)
+            has_files = _try_to_unpack(config, folder)
         uncover(config, folder)
         delete(folder)
     return has_files
 
 
-def _give_back(config: MirrorConfig, folder: Path) -> bool:
+def _try_to_unpack(config: MirrorConfig, folder: Path) -> bool:
     """Unpack the image below its cover. If that fails the image stays: a damaged copy must be removable, too."""
     try:
         open_copies(config, folder)
@@ -76,7 +76,7 @@ def delete(folder: Path) -> None:
 def main() -> int:
     """Return the exit status: 1 after an error, with its reason on standard error.
 
-    The status is also 1 if the files are still in the image. farmd learns this from the last line of this process, and
+    The status is also 1 if the files are still in the image. farmd learns this from the last line of output, and
     systemd keeps that line for farmd only if the unit has failed.
     """
     try:

@@ -10,7 +10,7 @@ from farmd.base.clock import boot_ns
 from farmd.config.mirrorfile import MirrorConfig, remember
 from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directoryidentity
-from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED, VERIFIED
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
@@ -42,7 +42,7 @@ class AgentFiles:
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         self.receiver_folder = disk.open_receiver_folder(folder)
         """What the receiving process may write besides the copy."""
-        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFIED):
+        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFY_FINDING):
             FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
         if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
             # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its

@@ -14,7 +14,7 @@ from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.connection.control import KIND
 from farmd.mirror.connection.peer import MirrorPeer
-from farmd.mirror.datapath.copystate import VERIFIED
+from farmd.mirror.datapath.copystate import VERIFY_FINDING
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.generation import History
 
@@ -26,7 +26,7 @@ class LastVerify:
     """The finding of the last verify on either node."""
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
-        self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFIED)
+        self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
         self.on_dispute: Callable[[bool], None] = lambda _: None
         """Called whenever a finding is saved: with True if the copies differ, else with False."""
         self.differences = self._not_compared = 0

@@ -22,7 +22,7 @@ from farmd.mirror.activitylog.inodepaths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journalfile import clear, load
 from farmd.mirror.datapath.beneath import file_systems, sync_each
-from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED, VERIFIED
+from farmd.mirror.datapath.copystate import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.resync.frames import MAX_META, Meta
@@ -43,7 +43,7 @@ class NodeJournal:
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
         self._untrusted, self._bypassed = FlagFile(folder / UNTRUSTED), FlagFile(folder / BYPASSED)
-        self._compare_all, self._verified = FlagFile(folder / MUST_COMPARE_ALL), FlagFile(folder / VERIFIED)
+        self._compare_all, self._verified = FlagFile(folder / MUST_COMPARE_ALL), FlagFile(folder / VERIFY_FINDING)
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
         self.has_unsynced_data = False
