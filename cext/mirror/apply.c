@@ -204,7 +204,7 @@ static int do_sync(struct job *job)
 	if (job->on->type != S_IFDIR && job->on->type != S_IFREG)
 		return -EINVAL;
 	if (job->on->writable)
-		return sync_later(job->receiver, job->frame, fcntl(job->on->fd, F_DUPFD_CLOEXEC, 3));
+		return sync_later(job->receiver, job->frame, or_errno(fcntl(job->on->fd, F_DUPFD_CLOEXEC, 3)));
 	return sync_later(job->receiver, job->frame, handle_open(&job->receiver->parts, &job->on->handle, flags));
 }
 

@@ -421,7 +421,7 @@ class SimDataPath:
             self.transmit(Frame("compared", frame.seq, differ))
             return
         if frame.kind in {"extent", "write", "repair"}:
-            self.host.note_change()
+            self.host.invalidate_old_record()
             self.host.half_synced |= frame.kind == "extent"
             for cell, version in frame.cells.items():
                 self.disk.write(cell, version)

@@ -179,7 +179,9 @@ class ResyncReceiver:
     def __init__(self, data_path: SimDataPath, token: int, bitmap: Bitmap) -> None:
         self.socket, self._files = ResyncSocket(data_path, token), files_of(data_path.host.me)
         root = self._files.root
-        target = LogResyncTarget(root, FrameSocket(cast(socket.socket, self.socket)), data_path.host.note_change)
+        target = LogResyncTarget(
+            root, FrameSocket(cast(socket.socket, self.socket)), data_path.host.invalidate_old_record
+        )
         self._call = self._files.begin(data_path.disk, lambda: target.run(logresync.differences_by_path(root, bitmap)))
         self._files.go_on()
 

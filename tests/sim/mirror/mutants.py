@@ -300,7 +300,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     ModelFault.REMOVAL_UNREPORTED: [(datapath, "reported_whole", _only_what_is_made)],
     ModelFault.SYNC_NOT_AWAITED: [(datapath, "must_wait", _sync_like_a_write)],
     ModelFault.REPAIR_UNMARKED: [(Host, "note_repair", _nothing)],
-    ModelFault.CHANGE_UNNOTED: [(Host, "note_change", _nothing)],
+    ModelFault.CHANGE_UNNOTED: [(Host, "invalidate_old_record", _nothing)],
 }
 
 

@@ -87,7 +87,7 @@ class Host:
         """A repair begins, or nothing is half repaired any more. Durable on return."""
         self.repairing = begins
 
-    def note_change(self) -> None:
+    def invalidate_old_record(self) -> None:
         """The peer is about to change this copy: it is not what it was any more."""
         self.before = None
 
