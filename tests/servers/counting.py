@@ -3,6 +3,9 @@
 
 An application tells a number when its disk has it, and behind that the number that it had found when it started. So a
 start that lacks what somebody was told is seen, and so is an older server that still answers.
+
+Each number must be higher than the one before. A client that only reads a file may get the same number again. It notes
+a third number: the one that it read, which the disk may still lack. That one must not be lower than any that was told.
 """
 
 from __future__ import annotations
@@ -48,8 +51,11 @@ class Told:
 
     def lines(self) -> list[tuple[float, int, int]]:
         """When, the number, and what its application had found when it started."""
+        return [(at, number, found) for at, (number, found, *_) in self._noted()]
+
+    def _noted(self) -> list[tuple[float, list[int]]]:
         fields = [line.split() for line in self.ledger.read_text().splitlines()]
-        return [(float(line[0]), int(line[1], 16), int(line[2], 16)) for line in fields if len(line) == 3]
+        return [(float(line[0]), [int(each, 16) for each in line[1:]]) for line in fields if len(line) in (3, 4)]
 
     def pause_s(self, after: float) -> float:
         """The longest time since then in which it told nothing."""
@@ -59,8 +65,9 @@ class Told:
     def wrong(self) -> list[tuple[int, int]]:
         """What it told after something that it did not know."""
         newest, start, wrong = 0, 0, []
-        for _, number, found in self.lines():
-            if number < newest or (found != start and found < newest):
+        for _, (number, found, *read) in self._noted():
+            is_behind = read[0] < newest if read else number <= newest
+            if is_behind or (found != start and found < newest):
                 wrong.append((number, newest))
             newest, start = max(newest, number), found
         return wrong

@@ -50,13 +50,14 @@ PUT += f'n=$((found+1)) && seq $n $((n+{LINES - 1})) | {SMB} "put - n-$n" >&2 &&
 COUNT = "SET HEADING OFF; INSERT INTO t SELECT MAX(n)+1 FROM t; COMMIT; SELECT MAX(n), MAX(n)-1 FROM t;"
 # A machine's serial port has one client at a time, and farmd wants to look, too.
 HEAR = 'read -r; for line in {1..9}; do read -r line && echo "$line"; done'
+READ = '{ read -r n found && [ "$found" ] && echo $n $found $n; }'
 ASKS = {
     "mariadb": f"mariadb --no-defaults -h {VIP} -u lab -plab -Ne '{INSERT}' d",
     "samba": f"{{ {PUT}; }}",
     "firebird": f"isql-fb -q -bail -user lab -password lab '{FIREBIRD.replace('localhost', str(VIP))}' <<< '{COUNT}'",
     "vm": f"{{ {HEAR}; }} < /dev/tcp/{VIP}/{GUEST_PORT}",
-    "counter": f"curl -sf http://{VIP}:{PAGE_PORT}/n",
-    "store": f"curl -sf http://{VIP}:{STORE_PORT}/n",
+    "counter": f"curl -sf http://{VIP}:{PAGE_PORT}/n | {READ}",
+    "store": f"curl -sf http://{VIP}:{STORE_PORT}/n | {READ}",
 }
 UNITS = {
     "mariadb": "mariadb",
@@ -199,7 +200,7 @@ def asks_for_a_black_out() -> dict[str, str]:
     """When both servers lose their power, only what was flushed is promised, and neither knows whom to wake."""
     asks = ASKS | {"samba": ASKS["samba"].replace("/share", "/flushed")}
     for name in ("counter", "store"):  # A rename is on the disk when the next number is.
-        asks[name] += " | { read -r n found && echo $((n-1)) $found; }"
+        asks[name] = asks[name].replace("echo $n", "echo $((n-1))")
     return {name: f"timeout 30 bash -c {shlex.quote(ask)}" for name, ask in asks.items()}
 
 
