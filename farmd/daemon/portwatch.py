@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import socket
-import struct
 from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
+from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.clusternodes import ClusterNodes
@@ -25,7 +24,7 @@ from farmd.daemon.supervisor import EngineSupervisor
 from farmd.model.answers import FarmStatus, ProblemData, ServiceData
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import SILENT
-from farmd.model.rules import Address, Protocol
+from farmd.model.rules import Protocol
 
 _LOOK_S = 30.0
 _FIRST_S = 3.0
@@ -84,7 +83,7 @@ class PortWatch(Part):
         silent = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
         for pause_s in (0.0, _AGAIN_S):
             await asyncio.sleep(pause_s if silent else 0.0)
-            silent = [port for port in silent if await _is_silent(member.addresses[0], port)]
+            silent = [port for port in silent if _shows_firewall(await refusal(member.addresses[0], port, _ANSWER_S))]
         ring = others_in_turn(self._config, await self._engine.report())
         return [*silent] if ring[:1] == [member] else []  # If `member` has just died, its silence proves nothing.
 
@@ -114,21 +113,8 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
     )
 
 
-async def _is_silent(address: Address, port: int) -> bool:
-    """Send a SYN, and reset the connection before the service sees it.
-
-    MySQL and MariaDB lock an address out after 100 connections without a login.
-    """
-    try:
-        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6) as probe:
-            probe.setblocking(False)
-            probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)  # The handshake's last ACK waits 0.2 s.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            async with asyncio.timeout(_ANSWER_S):
-                await asyncio.get_running_loop().sock_connect(probe, (str(address), port))
-    except OSError as error:
-        return isinstance(error, TimeoutError) or error.errno in _SILENT
-    return False
+def _shows_firewall(error: OSError | None) -> bool:
+    return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 
 def _closed_port(node: str, port: int) -> ServiceData:

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.daemon import portwatch
 from farmd.daemon.portwatch import PortWatch, others_in_turn, served_ports
@@ -84,7 +85,7 @@ def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.Monkey
 def test_the_service_sees_no_connection() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.setblocking(False)
-        assert not asyncio.run(portwatch._is_silent(ip_address("127.0.0.1"), server.getsockname()[1]))
+        assert asyncio.run(refusal(ip_address("127.0.0.1"), server.getsockname()[1], 3.0)) is None
         with pytest.raises(BlockingIOError):
             server.accept()
 
