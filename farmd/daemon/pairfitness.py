@@ -54,15 +54,14 @@ class PairFitness:
 
     async def run(self, role: Callable[[], CopyRole]) -> None:
         """Check whenever this server's role has changed, and every few minutes."""
-        seen, again_s = CopyRole.AWAY, 0.0
+        seen, looked_s = CopyRole.AWAY, 0.0
         while True:
             now_s = time.monotonic()
-            if role() in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role() is not seen or now_s >= again_s):
-                seen, again_s = role(), now_s + _AGAIN_S
+            is_due = now_s >= looked_s + (_AGAIN_S if self.problem is None else _MENDED_S)
+            if role() in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role() is not seen or is_due):
+                seen, looked_s = role(), now_s
                 with suppress(FarmError, OSError):  # The next look is soon enough.
                     await self._look(seen)
-                if self.problem is not None:
-                    again_s = now_s + _MENDED_S
             await asyncio.sleep(to_next(_LOOK_S))
 
     def unwilling_peer(self, said: Hindrance) -> ProblemData:
@@ -109,7 +108,7 @@ class PairFitness:
         name, peer = self._config.name, self._peer
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_ASK_S):
-                await self._left_out()
+                await self._look(CopyRole.PRIMARY)
         if self._held and self._needs_links:
             wrong, step = self._not_copied()
             raise Refused(f"module {name}", f"it {wrong}", step)
@@ -124,8 +123,13 @@ class PairFitness:
             raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
 
     async def _look(self, role: CopyRole) -> None:
+        """Renew what `status` shows and what a swap goes by."""
         name = self._config.name
-        wrong, step = await (self._unfit() if role is CopyRole.SECONDARY else self._left_out())
+        if role is CopyRole.SECONDARY:
+            wrong, step = await self._unfit()
+        else:
+            self._held, lacking = await datafolders.ask("outside", *self._directories())
+            wrong, step = self._not_copied() if self._held else self._not_here(lacking)
         severity = "error" if wrong and (role is CopyRole.SECONDARY or self._needs_links) else "warning"
         if role is CopyRole.PRIMARY and not wrong:
             wrong, step = await self._outdated()
@@ -134,11 +138,8 @@ class PairFitness:
             self._tell("module.unfit", wrong, f"it {wrong}")
         self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
 
-    async def _left_out(self) -> tuple[str, str]:
-        """Data that the other server does not get, or that this server did not get."""
-        self._held, lacking = await datafolders.ask("outside", *self._directories())
-        if self._held:
-            return self._not_copied()
+    def _not_here(self, lacking: list[str]) -> tuple[str, str]:
+        """What is wrong if links lead to data that this server did not get, and the steps that mend it."""
         wrong = f"has a link to {', '.join(lacking)}, which is not mirrored, and is missing or empty on this server"
         step = (
             f"If {self._peer} has those data, run `farmctl module swap {self._config.name}`, and do what `status` says "

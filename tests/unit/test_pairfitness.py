@@ -149,7 +149,6 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
 
     with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
         asyncio.run(fitness.refuse_unfit_peer())
-    asyncio.run(fitness._look(CopyRole.PRIMARY))
 
     assert fitness.problem is not None
     assert fitness.problem["severity"] == "error"
@@ -160,5 +159,4 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     share = PairFitness(replace(config, pair=replace(pair, works_in="")), AsyncMock(), nodes, "node2", Mock())
     monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=("", "")))
     asyncio.run(share.refuse_unfit_peer())
-    asyncio.run(share._look(CopyRole.PRIMARY))
     assert (share.problem and share.problem["severity"]) == ("warning" if has_data else None)

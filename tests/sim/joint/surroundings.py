@@ -87,5 +87,5 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (ScriptRunner, "has", lambda *_: False),
         (catalogue, "checkpoint_script", lambda _: ""),
         (PairFitness, "run", _nothing),
-        (PairFitness, "_left_out", _nothing),
+        (PairFitness, "_look", _nothing),
     ]
