@@ -32,6 +32,7 @@ from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
+from farmd.daemon.thirdvote import try_arbiter
 from farmd.host import datafolders
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.keys import Keys
@@ -174,6 +175,7 @@ class Mirrors(Part):
     async def _create(self, request: Request) -> Mapping[str, Any]:
         body = await Body.read(request, {"mirror"})
         config = parse(body.value("mirror", str), Path("the new mirror"))
+        await try_arbiter(config)
         await asyncio.to_thread(self._make, config)
         self._tell("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,11 +14,13 @@ from typing import Self
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import BadRequest, FarmError, PeerError, Refused, reason_and_file
+from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.waiting import in_loose_thread, is_set_within
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.cluster.protocol.thirdvote import GrantVote, ReadVote, ThirdVote, VoteCommand, VoteRecord, WriteVote
 from farmd.config.farmconfig import FarmConfig
 from farmd.config.keyring import KeyRing
+from farmd.config.mirrorfile import MirrorConfig
 from farmd.config.storeplace import CREDENTIALS
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.part import Part, PartStatus
@@ -155,17 +157,28 @@ async def try_store(before: FarmConfig, after: FarmConfig, files: ClusterFiles) 
     if after.third_vote in ("", before.third_vote):
         return
     credentials = parse_credentials(files.keys.get(CREDENTIALS, ""), Path(CREDENTIALS))
-    store = open_store(after.third_vote, credentials)
-    name = f"{after.farm}-trial-{after.me.id}"
+    await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
+
+
+async def try_arbiter(mirror: MirrorConfig) -> None:
+    """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
+    if mirror.arbiter.startswith(("http", "etcd")):
+        credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
+        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this server")
+
+
+async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
+    """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
+    store = open_store(place, credentials)
     try:
         is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)
     except (PeerError, TimeoutError) as error:
         cause = error.cause if isinstance(error, PeerError) else f"no answer came within {_ANSWER_S:g} s"
         step = f"Both servers must reach it: see its address, the firewall, and the credentials in {CREDENTIALS}"
-        raise Refused(f"the store {after.third_vote}", f"{after.me.name} cannot use it: {cause}", step) from error
+        raise Refused(f"the store {place}", f"{server} cannot use it: {cause}", step) from error
     if not is_fit:
         cause = "it does not honour conditional writes, so it could give its vote to both servers"
-        raise Refused(f"the store {after.third_vote}", cause, "Update the store's software, or choose another store")
+        raise Refused(f"the store {place}", cause, "Update the store's software, or choose another store")
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
 from farmd.model.nodes import NodeId
+from farmd.registers.files import FolderStore
 from tests.unit.fakefarmd import Served, serving
 
 
@@ -322,3 +323,16 @@ def test_sizes(text: str, wanted: int) -> None:
 def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], order: str, is_offered: bool) -> None:
     run(["mirror", order, "--help"])
     assert ("--node" in capsys.readouterr().out) == is_offered
+
+
+def test_create_refuses_a_store_that_ignores_conditions(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    words = _create(tmp_path, "--arbiter", "https://store.example/votes")
+    monkeypatch.setattr("farmd.daemon.thirdvote.DEFAULT_CONFIG", tmp_path / "farm.toml")
+    monkeypatch.setattr("farmd.daemon.thirdvote.open_store", lambda *_: Mock())  # It makes every swap.
+    assert "does not honour conditional writes" in _farmctl(capsys, *words)[2]
+    assert not (tmp_path / "mirrors/db").exists()
+
+    monkeypatch.setattr("farmd.daemon.thirdvote.open_store", lambda *_: FolderStore(tmp_path))
+    assert _farmctl(capsys, *words)[0] == 0
