@@ -62,7 +62,7 @@ PortOption = Annotated[
     list[str] | None,
     typer.Option(
         "--port",
-        metavar="80/tcp",
+        metavar="PORT[/udp]",
         help="Ready module: its ports  [default: all on which the service listens]; repeatable",
     ),
 ]

@@ -22,6 +22,8 @@ from farmd.cli import modulefiles
 from farmd.cli.modulefiles import refuse_lost_vips
 from farmd.cli.session import Session
 from farmd.config.modulefile import parse_module
+from farmd.daemon import moduleapi
+from farmd.daemon.apirequest import Body
 from farmd.host import datafolders, systemd
 from farmd.model.wishes import ReadyWishes
 from farmd.modules import catalogue
@@ -282,3 +284,8 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
     with pytest.raises(BadRequest, match="does not run") as caught:
         directories_of(root, "postgresql", service, "/ts")
     assert caught.value.next_step == "Start it: systemctl start postgresql@15-main"
+
+
+def test_a_port_without_a_protocol_is_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({"vip": "192.0.2.100", "ports": "8000 53/udp"})))
+    assert asyncio.run(moduleapi._wishes(MagicMock())).ports == ("8000/tcp", "53/udp")
