@@ -277,6 +277,8 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str =
         raise Refused(f"module {name}", "its other server does not answer, and may have newer data", step)
     is_new = copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
     then = _out_of_image(copy) if copy.get("image_bytes") and not is_new else ""
+    if has_data and not copy["peer"].get("connected"):
+        then += ".\nIts other server does not answer: you cannot add the module again until that server is back"
     if not module["services"]:
         return then + stopped
     where = _newest(copy)

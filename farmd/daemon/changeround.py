@@ -15,7 +15,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut, error_of
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.inforce import HeardNodes, check_reached
-from farmd.daemon.mirrorcontent import MirrorContent, absent_from_new_pairs
+from farmd.daemon.mirrorcontent import MirrorContent, absent_from_new_pairs, new_mirrors
 from farmd.model.nodes import NodeId
 from farmd.revisions.changelock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision
@@ -132,6 +132,9 @@ class ChangeRound:
         return agreed
 
     async def _ask_for_lock(self, member: Member, question: Mapping[str, Any]) -> None:
+        # A server that has missed a module's removal cannot tell by itself that the module is new.
+        if not self._alone and (names := new_mirrors(self._before, self._after, member)):
+            question = {**question, "new_mirrors": "\n".join(names)}
         try:
             await self._ask(member, LOCK, question)
         except _AWAY:

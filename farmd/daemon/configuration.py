@@ -29,8 +29,8 @@ from farmd.config import farmfile
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.daemon.changeround import NEWEST, AskServer, ChangeRound
 from farmd.daemon.inforce import HeardNodes, check_agreed, check_members, check_roll, install, parse_here
-from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content, check_new_pairs
-from farmd.daemon.misfits import raise_if_new
+from farmd.daemon.mirrorcontent import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
+from farmd.daemon.misfits import raise_if_new, refuse_former_mirrors
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
@@ -181,10 +181,11 @@ class ConfigurationKeeper:
 
     # -- what other servers ask -----------------------------------------------------------------------------------
 
-    async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool) -> None:
+    async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool, mirrors: Sequence[str] = ()) -> None:
         """Grant another server the lock for making `new`; with `ends`, release that lock.
 
         Raises a FarmError if this server has a newer revision, or finds a mistake in the files.
+        `mirrors`: the modules for which `new` gives this server a new mirror.
         """
         if ends:
             self._lock.release(new.rank)
@@ -192,6 +193,7 @@ class ConfigurationKeeper:
         self._lock.grant(await asyncio.to_thread(self.newest), new, based_on, boot_ns())
         try:
             after = await asyncio.to_thread(self._check, new.files)
+            await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
             if after.third_vote:
                 await try_store(await asyncio.to_thread(self.newest_config), after, new.files)
         except FarmError:
@@ -317,6 +319,8 @@ class ConfigurationKeeper:
         await try_store(before, after, new)
         if not alone:
             check_members(before, after)
+            mirrors = new_mirrors(before, after, after.me)
+            await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
             await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
         return before, after
 

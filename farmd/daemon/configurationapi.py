@@ -353,9 +353,9 @@ class ConfigurationApi(Part):
     # -- for the other servers ------------------------------------------------------------------------------------
 
     async def _lock(self, request: Request) -> Operation:
-        body = await Body.read(request, {"revision", "based_on", "ends"}, most_bytes=_MOST_BYTES)
-        based_on = _rank(body.value("based_on", list))
-        await self._keeper.lock(_revision(body), based_on, ends=body.value("ends", bool))
+        body = await Body.read(request, {"revision", "based_on", "ends", "new_mirrors"}, most_bytes=_MOST_BYTES)
+        based_on, mirrors = _rank(body.value("based_on", list)), body.lines("new_mirrors")
+        await self._keeper.lock(_revision(body), based_on, ends=body.value("ends", bool), mirrors=mirrors)
         return Operation(accepted=True, text="go on")
 
     async def _take(self, request: Request) -> Operation:

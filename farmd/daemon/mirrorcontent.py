@@ -51,7 +51,11 @@ def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[No
 
 def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
     """Module and server, for each server of a new mirror that is not in `agreed`."""
+    away = (member for member in after.members if member.id not in agreed)
+    return [(name, member.name) for member in away for name in new_mirrors(before, after, member)]
+
+
+def new_mirrors(before: FarmConfig, after: FarmConfig, member: Member) -> list[str]:
+    """The modules for which `member` gets a new mirror."""
     known = {one.name for one in before.modules if one.pair}
-    away = {member.name for member in after.members if member.id not in agreed}
-    new = {one.name: one.pair for one in after.modules if one.pair and one.name not in known}
-    return [(name, node) for name, pair in new.items() for node in pair.nodes if node in away]
+    return [one.name for one in after.modules if one.pair and one.name not in known and member.name in one.pair.nodes]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
@@ -12,6 +13,7 @@ from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.config.module import ModuleAction, ModuleConfig
 from farmd.host import addresses, interfaces
 from farmd.joining import founding, frames
+from farmd.mirror.datapath.copystate import has_generation
 
 
 def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None:
@@ -62,6 +64,17 @@ def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
                 if how := mirrorfile.overlap(theirs.path, os.path.realpath(path)):
                     cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name} already"
                     yield Refused(path, cause, step)
+
+
+def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> None:
+    """Refused if this `server` still has a mirror with the name of a `new` one: its old copy would count as newer."""
+    for name in new:
+        if has_generation(state_dir / "mirrors" / name):
+            step = (
+                f"Try again when `farmctl mirror status` on {server} no longer lists it. "
+                "farmd removes the mirror of a removed module by itself; if that lasts, see `farmctl events` there"
+            )
+            raise Refused(f"module {name}", f"{server} still has an earlier mirror of this name", step)
 
 
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:

@@ -37,6 +37,8 @@ from farmd.daemon.filechanges import back_to
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.joining import farmtext
 from farmd.joining.token import JoinToken
+from farmd.mirror.protocol.generation import Generation
+from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, Roll
@@ -120,7 +122,8 @@ class Cluster:
             newest = keeper.newest()
             answer = {"revision": newest.pack() if newest.rank > RevisionRank(*body["place"]) else ""}
         elif path == LOCK:
-            await keeper.lock(Revision.unpack(body["revision"]), RevisionRank(*body["based_on"]), ends=body["ends"])
+            new, mirrors = Revision.unpack(body["revision"]), body.get("new_mirrors", "").split()
+            await keeper.lock(new, RevisionRank(*body["based_on"]), ends=body["ends"], mirrors=mirrors)
         elif path == TAKE:
             await keeper.take(Revision.unpack(body["revision"]), needs_lock=True, begins=body.get("first", ""))
         if self.loss.random() < self.lost_share:
@@ -1074,3 +1077,24 @@ def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Cluster) ->
         made, _ = asyncio.run(cluster.change("node0", replace(files, farm_toml=text), "ops", "a test"))
     said = asyncio.run(api_of(cluster.keepers["node0"])._one(Mock(path_params={"number": made.number})))
     assert "Nobody will serve this any more" in said["with_warnings"].removeprefix(said["difference"])
+
+
+@pytest.mark.parametrize("late", ["node1", "node2"])
+def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(cluster: Cluster, late: str) -> None:
+    pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
+    without = cluster.files("node1")
+    files = replace(without, modules={"shop/module.toml": StoredFile(MODULE.replace(b'mode = "farm"\n', pair))})
+    asyncio.run(cluster.change("node1", files, "ops", "added"))
+    mirror = cluster.keepers[late].farm_toml.parent / "state/mirrors/shop"
+    mirror.mkdir(parents=True)
+    (mirror / "mirror.toml").touch()
+    (mirror / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
+    asyncio.run(cluster.change("node1", replace(files, farm_toml=f"# edited\n{files.farm_toml}"), "ops", "edited"))
+    cluster.away = {"node2"}
+    asyncio.run(cluster.change("node1", without, "ops", "removed"))
+    cluster.away = set()
+
+    with pytest.raises(Refused, match=f"{late} still has an earlier mirror"):
+        asyncio.run(cluster.change("node1", files, "ops", "too early"))
+    (mirror / "mirror.toml").unlink()
+    assert asyncio.run(cluster.change("node1", files, "ops", "added again"))[0].number == 4

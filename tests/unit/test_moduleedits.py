@@ -125,3 +125,8 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
     refuse_without_majority("db", members("up", "up", "failed"))
     with pytest.raises(Refused, match="node2 cannot; it was not stopped"):
         refuse_without_majority("db", members("up", "failed"))
+
+
+def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
+    assert "cannot add the module again" in without_farmd(DATABASE, copy("primary", None))
+    assert "cannot add the module again" not in without_farmd(DATABASE, copy("primary", "neither"))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from farmd.base.errors import Refused
 from farmd.base.handles import scoped
-from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.config.mirrorfile import FILE, Directory, MirrorConfig
 from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
@@ -96,6 +96,12 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         places = ", ".join(str(beside(each, SNAPSHOT)) for each in config.directories)
         said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")
     return "".join(f". {each}" for each in said)
+
+
+def has_generation(folder: Path) -> bool:
+    """Whether `folder` has a mirror whose copy would count as newer than that of a new mirror."""
+    record = _if_readable(folder / "record")
+    return (folder / FILE).exists() and record is not None and not record.is_blank
 
 
 def _if_readable(path: Path) -> MirrorRecord | None:
