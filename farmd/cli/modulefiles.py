@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 import time
@@ -17,11 +18,11 @@ from farmd.base.errors import BadRequest, ConfigError, DaemonUnreachable, FarmEr
 from farmd.base.phrases import listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.configuration import change
+from farmd.cli.moduleready import add_ready, show_ready
 from farmd.cli.moduleshow import condition, require_started
 from farmd.cli.options import agree
 from farmd.cli.output import envelope, note, say, say_json, table
 from farmd.cli.session import Session, verb, wait_until
-from farmd.model import forecast
 from farmd.model.nodes import SILENT, Role
 from farmd.model.wishes import ReadyWishes
 from farmd.revisions.changelock import has_majority
@@ -32,8 +33,6 @@ if TYPE_CHECKING:
 
 _RETURN_S = 20.0
 _STOP_S = 60.0
-_PLAN_S = 30.0
-"""A busy server takes its time to say where a service has its data."""
 PROMOTION_S = 60.0
 """More than a mirror's agent gives an order."""
 _FIRST_S = 0.1
@@ -125,92 +124,49 @@ def add(
 ) -> None:
     """Add a module to the farm, and start it on all servers.
 
-    It replaces a module of the same name, whose files are kept: see `farmctl module undo`. To see beforehand what will
-    happen with a folder or a .safe package, run `farmctl module check SOURCE`.
+    It replaces a module of the same name, whose files are kept: see `farmctl module undo`. But a ready module does
+    not replace one of mode mirror.
+
+    To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """
     from farmd.config import modulestore
-    from farmd.config.modulefolder import MODULES, load_any
+    from farmd.config.modulefolder import MODULES
     from farmd.config.safekitpackage import parse_settings
 
     if source is None:
-        _show_ready(session)
+        show_ready(session)
         return
     name = name or source.absolute().name.removesuffix(modulestore.PACKAGE_SUFFIX)
     wanted = ReadyWishes(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
     refuse_other_edits(session, config, name)
+    folder = config.absolute().parent / MODULES / name
+    done, had_mirror = "replaced" if os.path.isdir(folder) else "added", _has_mirror(folder)
     with modulestore.undone_if_refused(config, name):
         if not modulestore.is_source(source):
-            _add_ready(_plan(session, source.name, name, wanted, yes=yes), source, config, name)
+            add_ready(session, source, config, name, wanted, yes=yes, ask_all=_takes_orders(config))
         elif wanted == ReadyWishes():
             modulestore.add(config, source.absolute(), parse_settings(settings or []), name)
         else:
             step = "Leave out --vip and the like: the files say it, and --set fills a package's macros"
             raise BadRequest(str(source), "it is not one of the ready modules", step)
-        text = f"module {name} is added: see `farmctl module show {name}`"
+        text = f"module {name} is {done}: see `farmctl module show {name}`"
         begins = bool(wanted.other) and _takes_orders(config)
         if begins:
             text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
-        if not begins and load_any(config.absolute().parent / MODULES / name).pair is not None:
+        if not begins and not had_mirror and _has_mirror(folder):
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")
         put_in_force(session, config, text, name, there=True, begins=begins)
 
 
-def _add_ready(text: str, source: Path, config: Path, name: str) -> None:
-    """Write a ready module's `text` beside `config`."""
-    from farmd.config import modulestore
+def _has_mirror(folder: Path) -> bool:
+    """Whether `folder` has a valid module of mode `mirror`."""
+    from farmd.config.modulefolder import load_any
 
-    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
-        (Path(folder) / "module.toml").write_text(text)
-        with modulestore.named_as(source, Path(folder)):
-            modulestore.add(config, Path(folder), {}, name)
-
-
-def _show_ready(session: Session) -> None:
-    answer = session.client().catalogue()
-    modes = answer.data.get("modes", {})
-    rows = [(name, modes.get(name, ""), title) for name, title in answer.data["modules"].items()]
-    text = "To add one of them: farmctl module add NAME --vip ADDRESS, for mode mirror also --with NODE"
-    text += ".\nAny service is named with --service UNIT, a folder with --directory PATH."
-    session.show(answer, f"{table(('READY', 'MODE', 'WHAT IT IS'), rows)}\n\n{text}")
-
-
-def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
-    """Raises Refused where a second site was meant, and the module of this `name` would lose the VIPs of the first."""
-    if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
-        cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
-        step = (
-            f"To add {vip} to it run `farmctl module edit {name}`; to start anew, `farmctl module remove {name}` first"
-        )
-        raise Refused(f"module {name}", cause, step)
-
-
-def _plan(session: Session, name: str, module: str, wanted: ReadyWishes, *, yes: bool) -> str:
-    """The text of the ready module `name` for this server, if the person at the terminal wants it as `module`."""
-    client = replace(session, timeout_s=max(session.timeout_s, _PLAN_S)).client()
-    if not wanted.vip:
-        vips = client.status().data["vips"]
-        if len(vips) != 1:
-            cause = "the farm has several virtual IPs" if vips else "the farm has no virtual IP yet"
-            raise BadRequest("--vip", cause, f"Write farmctl module add {name} --vip ADDRESS")
-        wanted = replace(wanted, vip=vips[0])
-    refuse_lost_vips(client.modules().data["modules"], module, wanted.vip)
-    plan = client.plan_module(name, wanted).data
-    if not session.json:
-        say(plan["text"])
-    remarks = list(plan["notes"])
-    if wanted.other:
-        remarks.append(forecast.in_words(plan.get("starts_in_seconds", 0)))
-    for remark in remarks:
-        note(f"farmctl: {remark}")
-    loses = plan.get("loses", "")
-    if loses and yes:
-        step = f"If {wanted.other} has the right data, run this there. Else run it here without --yes, and confirm"
-        raise Refused(f"--with {wanted.other}", loses, step)
-    if not yes:
-        question = f"{loses}. Lose them" if loses else "Add this module"
-        agree(f"{question}?", default=not wanted.other)
-    return plan["text"]
+    try:
+        return load_any(folder).pair is not None
+    except (FarmError, OSError):
+        return False
 
 
 @verb()

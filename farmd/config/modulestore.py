@@ -101,7 +101,8 @@ def undone_if_refused(farm_toml: Path, name: str) -> Iterator[None]:
                 os.rename(earlier(farm_toml, name), current)
             sync_folder(folder)
         kept = f"; what was refused is in {refused}" if now else ""
-        step = f"{error.next_step.rstrip('.')}. Module {name} is as it was before{kept}"
+        result = "is as it was before" if before else "is not added"
+        step = f"{error.next_step.rstrip('.')}. Module {name} {result}{kept}"
         raise error_of(error.code, error.subject, error.cause, step) from error
 
 

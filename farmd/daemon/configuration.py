@@ -138,6 +138,7 @@ class ConfigurationKeeper:
         alone: bool = False,
         is_join: bool = False,
         is_verdict: bool = False,
+        is_trial: bool = False,
         confirm_s: int = 0,
         content: MirrorContent = NO_CONTENT,
     ) -> Changed:
@@ -145,6 +146,7 @@ class ConfigurationKeeper:
 
         Refused if another server has something newer, or without a majority unless `alone`.
         `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.
+        `is_trial`: all servers check the change, and none takes it.
         """
         async with self._one_at_a_time:
             is_late = await asyncio.to_thread(self._install)
@@ -169,11 +171,14 @@ class ConfigurationKeeper:
                 check_content(after, agreed, content)
                 if not alone:
                     check_new_pairs(before, after, agreed)
-                await servers.spread(agreed, content, self._take)
+                if not is_trial:
+                    await servers.spread(agreed, content, self._take)
             except FarmError:
                 await servers.release_locks()
                 raise
             await servers.release_locks()
+        if is_trial:
+            return Changed(old, old, ())
         if after.me.id in servers.took:
             self._reload()
         check_taken(before.voters, servers.took, new, alone, servers.failures)

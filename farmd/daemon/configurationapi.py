@@ -232,12 +232,14 @@ class ConfigurationApi(Part):
         return _said(made.new, text, changes) | {"later": made.later}
 
     async def _compare(self, request: Request) -> Mapping[str, Any]:
-        """Check what `_change` would make, and say what it changes."""
-        body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on"}, most_bytes=_MOST_BYTES)
+        """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
+        body = await Body.read(request, {*_CHANGES, *_OF_MODULE, "based_on", "ask_all"}, most_bytes=_MOST_BYTES)
         newest = await asyncio.to_thread(self._keeper.basis)
         if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
-        files, _ = await asyncio.to_thread(self._proposed, body, newest, await self._view())
+        files, why = await asyncio.to_thread(self._proposed, body, newest, await self._view())
+        if body.value("ask_all", bool, default=False):
+            await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         changes = await asyncio.to_thread(self._changes, newest.files, files)
         return _said(newest, "this is what would change", changes) | {"files": edited(newest.files, files)}
 

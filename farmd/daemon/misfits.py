@@ -62,7 +62,9 @@ def mirrored_by_hand(config: FarmConfig) -> Iterator[Refused]:
         for path in (path for pair in pairs for path in pair.directories):
             for theirs in mirror.directories:
                 if how := mirrorfile.overlap(theirs.path, os.path.realpath(path)):
-                    cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name} already"
+                    cause = f"mirror {mirror.name} replicates it on {config.me.name} already"
+                    if path != theirs.path:
+                        cause = f"it {how} {theirs.path}, which mirror {mirror.name} replicates on {config.me.name}"
                     yield Refused(path, cause, step)
 
 

@@ -1098,3 +1098,10 @@ def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(clust
         asyncio.run(cluster.change("node1", files, "ops", "too early"))
     (mirror / "mirror.toml").unlink()
     assert asyncio.run(cluster.change("node1", files, "ops", "added again"))[0].number == 4
+
+
+def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> None:
+    files = replace(cluster.files("node1"), modules={"shop/module.toml": StoredFile(MODULE)})
+    asyncio.run(cluster.change("node1", files, "ops", "a trial", is_trial=True))
+    assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
+    assert asyncio.run(cluster.change("node2", files, "ops", "a change"))[0].number == 1

@@ -217,7 +217,7 @@ def test_a_module_that_the_farm_refuses_leaves_nothing_behind(farm_toml: Path, t
             change()
             raise Refused("VIP 192.0.2.100", "another host has it", "Give another one")
 
-    with pytest.raises(Refused, match="as it was before; what was refused is in"):
+    with pytest.raises(Refused, match="web is not added; what was refused is in"):
         is_refused(lambda: modulestore.add(farm_toml, source(tmp_path, "web", WEB)))
     assert not (folder / "web").exists()
     modulestore.add(farm_toml, source(tmp_path, "web", WEB))

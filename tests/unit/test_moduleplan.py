@@ -158,3 +158,4 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
 
     found = main._examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
     assert any("`farmctl mirror remove old` on both" in one.next_step for one in found) == is_refused
+    assert not any("is the same as" in one.cause for one in found)

@@ -18,8 +18,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from farmd.base.errors import BadRequest, Refused
-from farmd.cli import modulefiles
-from farmd.cli.modulefiles import refuse_lost_vips
+from farmd.cli import modulefiles, moduleready
+from farmd.cli.moduleready import refuse_lost_vips
 from farmd.cli.session import Session
 from farmd.config.modulefile import parse_module
 from farmd.daemon import moduleapi
@@ -156,11 +156,9 @@ def test_add_says_how_long_clients_will_wait_and_what_it_sets(
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=["/srv/data"]))
     wanted = ReadyWishes("192.0.2.100", unit, ("9/udp",), "node2", ("/srv/data",))
     plan = asyncio.run(catalogue.plan(name, wanted, "node1", {}))
-    client = MagicMock()
-    client.plan_module().data = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
-    monkeypatch.setattr(Session, "client", lambda _: client)
+    data: Any = {"text": plan.text, "notes": plan.notes, "starts_in_seconds": plan.start_s}
 
-    modulefiles._plan(Session(Path()), name, name, wanted, yes=True)
+    moduleready._propose(Session(Path()), data, wanted, yes=True)
 
     said = " ".join(capsys.readouterr().err.split())
     assert f"clients wait {wait} Its recovery from the crash comes on top" in said
@@ -289,3 +287,31 @@ def test_a_cluster_that_systemd_has_not_loaded_must_run_before_it_is_added(
 def test_a_port_without_a_protocol_is_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Body, "read", AsyncMock(return_value=Body({"vip": "192.0.2.100", "ports": "8000 53/udp"})))
     assert asyncio.run(moduleapi._wishes(MagicMock())).ports == ("8000/tcp", "53/udp")
+
+
+@pytest.mark.parametrize(("has", "why"), [("db", "it exists already"), ("other", "node2 does not answer")])
+def test_a_refused_add_shows_no_plan(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path, has: str, why: str
+) -> None:
+    client, wanted = MagicMock(), ReadyWishes("192.0.2.100", other="node2")
+    client.modules().data = {"modules": [{"name": has, "mode": "mirror", "vips": [wanted.vip]}]}
+    client.plan_module().data = {"text": "# the plan", "notes": ["node2 loses its files"]}
+    client.compare_configuration.side_effect = Refused("module db", "node2 does not answer", "Bring it back")
+    monkeypatch.setattr(Session, "client", lambda _: client)
+    monkeypatch.setattr("farmd.config.modulestore.prepared", MagicMock())
+
+    with pytest.raises(Refused, match=why):
+        moduleready.add_ready(Session(Path()), Path("postgresql"), tmp_path, "db", wanted, yes=True, ask_all=True)
+    assert tuple(capsys.readouterr()) == ("", "")
+
+
+def test_a_module_that_is_replaced_needs_no_first_copy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    folder, put_in_force = tmp_path / "modules/db", MagicMock()
+    folder.mkdir(parents=True)
+    text = 'mode = "mirror"\nservices = ["db"]\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
+    (folder / "module.toml").write_text(text)
+    monkeypatch.setattr("farmd.config.modulestore.add", MagicMock())
+    monkeypatch.setattr(modulefiles, "put_in_force", put_in_force)
+
+    modulefiles.add(MagicMock(), folder, config=tmp_path / "farm.toml")
+    assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl module show db`"
