@@ -99,9 +99,14 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
 
 
 def has_generation(folder: Path) -> bool:
-    """Whether `folder` has a mirror whose copy would count as newer than that of a new mirror."""
-    record = _if_readable(folder / "record")
-    return (folder / FILE).exists() and record is not None and not record.is_blank
+    """Whether `folder` has a mirror whose copy might count as newer than that of a new mirror. True if in doubt."""
+    if not ((folder / FILE).exists() and (folder / "record").exists()):
+        return False
+    with suppress(OSError, RecordDamaged):
+        # Not by `read_record`: RestrictSUIDSGID in farmd's unit forbids openat2.
+        found = decode_slots((folder / "record").read_bytes()[: 2 * SLOT_BYTES])
+        return found is not None and not found[0].is_blank
+    return True
 
 
 def _if_readable(path: Path) -> MirrorRecord | None:
