@@ -440,9 +440,11 @@ class TwoNodes:
         """Pull the cable."""
         _run("ip", "-n", self.one.netns, "link", "set", f"{self.tag}v1", "down")
 
-    def deafen(self, node: MirrorNode) -> None:
-        """Nothing reaches `node` any more; what it sends still arrives."""
+    def deafen(self, node: MirrorNode, but: tuple[int, int] | None = None) -> None:
+        """Nothing reaches `node` any more, `but` TCP from and to these ports; what it sends still arrives."""
         rules = "add table inet deaf; add chain inet deaf in { type filter hook input priority 0; policy drop; }"
+        if but is not None:
+            rules += f"; add rule inet deaf in tcp sport {but[0]} tcp dport {but[1]} accept"
         _run("ip", "netns", "exec", node.netns, "nft", rules)
 
     def mend(self) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
-from tests.mirror.nodes import TwoNodes, begin, equal, mutated
+from tests.mirror.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -56,6 +56,29 @@ def test_who_knows_that_the_primary_is_gone_promotes_at_once() -> None:
         began = time.monotonic()
         two.api().order_mirror("m", "promote", {})
         assert time.monotonic() - began < FAR_S / 2
+        assert (two.data / "row").read_text() == "committed"
+
+
+def _stream_ports(primary: MirrorNode) -> tuple[int, int]:
+    """The primary's port of the stream, and the secondary's."""
+    lines = subprocess.check_output(["ip", "netns", "exec", primary.netns, "ss", "-Htnp"], text=True).splitlines()
+    owner = f"pid={primary.data_path_pid()},"
+    (stream,) = (line for line in lines if owner in line)
+    own, peer = (int(address.rpartition(":")[2]) for address in stream.split()[3:5])
+    return own, peer
+
+
+def test_a_secondary_that_hears_nothing_gets_the_register_before_its_primary() -> None:
+    """The end of the stream overtook the message `takes-over`, and the primary went on alone without clients."""
+    with TwoNodes("mtd", peer_timeout_s=FAR_S) as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        (one.data / "row").write_text("committed")
+        nodes.deafen(two, but=_stream_ports(one))
+        time.sleep(3)  # A control message of node 2 is unacknowledged by now, so its TCP holds back the next ones.
+        two.api().order_mirror("m", "peer-gone", {})
+        time.sleep(0.5)
+        two.api().order_mirror("m", "promote", {})
         assert (two.data / "row").read_text() == "committed"
 
 

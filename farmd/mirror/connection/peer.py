@@ -39,6 +39,9 @@ GREETING_S = 5.0
 _LONGEST_IDLE_S = 32767
 """Linux refuses a longer time between two TCP keepalive probes (`_keep_alive`)."""
 _BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
+_CLOSED_BY_PEER = "the peer closed the connection"
+"""The data path gives this reason if the peer has ended the stream without an error."""
+_LAST_MESSAGES_S = 2.0
 _log = logging.getLogger(__name__)
 
 
@@ -107,6 +110,19 @@ class MirrorPeer:
             control.close(why)
             self.trouble = why
             self._post(on.PeerLost(self.session))
+
+    def on_stream_end(self, why: str) -> None:
+        """The primary's stream has ended: drop the peer. If the peer closed it, wait for its last messages first.
+
+        Without that wait: 1. the peer says `takes-over` and closes both connections; 2. the stream's end arrives first,
+        and this node goes on alone, though no client reaches it. The control connection's end ends the wait.
+        """
+        control = self.control
+        if why == _CLOSED_BY_PEER:
+            loop = asyncio.get_running_loop()
+            loop.call_later(_LAST_MESSAGES_S, lambda: self.drop(why) if self.control is control else None)
+        else:
+            self.drop(why)
 
     async def _follow(self, control: Control) -> None:
         """Take messages from a new control connection until it ends."""

@@ -385,9 +385,9 @@ class SecondarySide:
                 self._end_outcomes("the receiving process ended")
                 why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
                 self._make_room_if_full(why)
-                # Do not drop the peer at once. A primary that resigns also ends the stream, and its `Resigned` may come
-                # later if its disk hangs.
-                asyncio.get_running_loop().call_later(self._config.peer_timeout_s, self._stream_ended, child, why)
+                # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
+                wait_s = self._config.peer_timeout_s if event["type"] == "ended" else 0.0
+                asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
 
     def _stream_ended(self, child: ChildProcess, why: str) -> None:
         if child is self._child and child is not self._replaced:

@@ -64,6 +64,8 @@ def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
         return
     if state.is_primary:
         claims.step_down(state, "it is stopped")
+    elif state.session is not None:  # Disconnect first, so that the primary does not wait for this node's last sync.
+        state.out.append(Disconnect(state.session, "this node stops"))
     state.out.append(StopReceiving())
     _halt(state, order)
 
