@@ -64,5 +64,8 @@ class FarResources:
         module = self._keeper.config
         peer = next(node for node in (module.pair.nodes if module.pair else ()) if node != self._config.me.name)
         answer = await self._nodes.call(peer, "GET", module_path(module.name), within_s=_ASK_S)
-        states = {f"{REMOTE}{check['resource']}": ResourceState(check["state"]) for check in answer.data["checks"]}
+        states = {
+            f"{REMOTE}{check['resource']}": ResourceState.UP if check.get("untried") else ResourceState(check["state"])
+            for check in answer.data["checks"]
+        }
         return {one: state for one, state in states.items() if any(matches(name, one) for name in self._names)}

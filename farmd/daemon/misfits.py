@@ -10,7 +10,6 @@ from pathlib import Path
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.config.module import ModuleAction, ModuleConfig
 from farmd.host import addresses, interfaces
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copystate import has_generation
@@ -106,22 +105,4 @@ def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:
     return (
         f'\n\nWith delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes'
         "\n`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch"
-    )
-
-
-def checks_warning(before: Iterable[ModuleConfig], after: Iterable[ModuleConfig]) -> str:
-    """What `diff` and `apply` add if a module gets an untried check that can end its application; else ""."""
-    known = {module.name: {(one.kind, one.target) for one in module.checks} for module in before}
-    new = [
-        f"{one.name} of {module.name}"
-        for module in after
-        if module.name in known
-        for one in module.checks
-        if one.action is not ModuleAction.NONE and (one.kind, one.target) not in known[module.name]
-    ]
-    if not new:
-        return ""
-    return (
-        f"\n\nIf a new check fails, farmd ends the application and its connections on all servers: {', '.join(new)}"
-        '\nTry a check with action = "none" first; `farmctl module show NAME` shows its result'
     )

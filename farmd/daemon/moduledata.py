@@ -31,7 +31,13 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
         services=list(config.services),
         vips=[str(vip) for vip in config.vips],
         checks=[
-            CheckData(resource=name, state=state, text=seen.get(name, "set by a script"), took_ms=checks.took_ms(name))
+            CheckData(
+                resource=name,
+                state=state,
+                text=seen.get(name, "set by a script"),
+                took_ms=checks.took_ms(name),
+                untried=name in checks.untried.resources,
+            )
             for name, state in sorted(checks.states().items())
         ],
         decisions=decided,

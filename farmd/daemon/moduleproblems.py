@@ -33,10 +33,20 @@ def module_problems(modules: Sequence[ModuleData]) -> Iterator[ProblemData]:
             text = f"module {module['name']} has its checks paused, so farmd does not restart it if it fails"
             yield _problem(module, "warning", text, f"Run `farmctl module resume {module['name']}`", "resume")
         yield from _of_module(module)
+        yield from _untried(module)
+
+
+def _untried(module: ModuleData) -> Iterator[ProblemData]:
+    for check in module["checks"]:
+        if check.get("untried") and check["state"] == "down":
+            text = f"module {module['name']} has a new check {check['resource']} that has never passed: {check['text']}"
+            step = "Correct the check and run `farmctl apply`, or mend the cause. farmd acts on it once it has passed"
+            yield _problem(module, "error", text, step, "look")
 
 
 def _of_module(module: ModuleData) -> Iterator[ProblemData]:
     name, state = module["name"], f"{module['state']} ({module['readiness']})"
+    checks = [check for check in module["checks"] if not check.get("untried")]
     if module["trouble"]:
         step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module why {name}`"
         step = module.get("way_out") or step
@@ -52,7 +62,7 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
         text = f"module {name} is stopped on this node, so it would not take over"
         yield _problem(module, "warning", text, f"Run `farmctl module start {name}`", "start")
     elif module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
-        bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), state)
+        bad = next((check["text"] for check in checks if check["state"] != "up"), state)
         text = f"module {name} has no clients on this node: {bad}"
         serves = module["state"] in (ModuleState.PRIM, ModuleState.ALONE) and module["readiness"] == Readiness.READY
         severity = "error" if serves and module["vips"] else "warning"
@@ -64,7 +74,7 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
     elif "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
         step = f"Mend that, then run `farmctl drill {name} --standby`"
         yield _problem(module, "warning", f"module {module['trial']['text']}", step)
-    elif module["serving"] and (bad := next((c["text"] for c in module["checks"] if c["state"] == "down"), "")):
+    elif module["serving"] and (bad := next((c["text"] for c in checks if c["state"] == "down"), "")):
         text = f"module {name} has clients, but {bad}"
         yield _problem(module, "warning", text, f"See `farmctl module show {name}`", "look")
 

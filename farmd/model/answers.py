@@ -121,8 +121,8 @@ class CheckData(TypedDict):
     resource: str
     state: str
     text: str
-    took_ms: NotRequired[list[float]]
-    """How long the last good looks took, oldest first."""
+    took_ms: NotRequired[list[float]]  # How long the last good looks took, oldest first.
+    untried: NotRequired[bool]  # New or changed, and has never passed on this node: farmd does not act on it.
 
 
 class DecisionData(TypedDict):

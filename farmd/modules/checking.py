@@ -17,6 +17,7 @@ from farmd.modules.decisions import ANSWERS
 from farmd.modules.machine import ModuleMachine, ModuleState
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptRunner
+from farmd.modules.untried import UntriedChecks
 
 _FIRST_GOOD_S = 60.0
 """How long an application that was just started may take until it answers."""
@@ -31,11 +32,13 @@ class ModuleChecks:
         scripts: ScriptRunner,
         outside: DaemonCalls,
         group: str,
+        untried: UntriedChecks,
         on_news: Callable[[], None],
     ) -> None:
         """`group`: the control group of scripts that check."""
         self._config, self._scripts, self._outside = config, scripts, outside
         self._group, self._on_news = group, on_news
+        self.untried = untried
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
         self._said: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
@@ -46,7 +49,8 @@ class ModuleChecks:
         return ControlGroup(self._group)
 
     async def begin(self) -> None:
-        """Kill the scripts of checks that a killed farmd has left running."""
+        """Kill the scripts of checks that a killed farmd has left running, and find the untried checks."""
+        self.untried.begin()
         await self.group.kill()
 
     def end(self) -> None:
@@ -70,6 +74,11 @@ class ModuleChecks:
         """What checks and scripts say now."""
         return {name: watch.state for name, (_, watch) in self._watches.items()} | self._said
 
+    def for_rules(self) -> dict[str, ResourceState]:
+        """The states that failover rules go by: an untried check counts as up."""
+        untried = self.untried.resources
+        return {name: ResourceState.UP if name in untried else state for name, state in self.states().items()}
+
     def seen(self) -> dict[str, str]:
         """What each check saw last, in words."""
         return {name: watch.text for name, (_, watch) in self._watches.items()}
@@ -81,7 +90,8 @@ class ModuleChecks:
 
     def verdict(self) -> tuple[bool | None, str]:
         """Whether the application may have clients, and what is bad. None: not known yet."""
-        running = [(check, watch) for check, watch in self._watches.values() if check.phase is CheckPhase.RUNNING]
+        tried = [one for name, one in self._watches.items() if name not in self.untried.resources]
+        running = [(check, watch) for check, watch in tried if check.phase is CheckPhase.RUNNING]
         counted = [watch for check, watch in running if check.action is not ModuleAction.NONE]
         bad = next((watch.text for watch in counted if watch.good is False), "")
         is_known = bad or all(watch.good is not None for watch in counted)
@@ -111,7 +121,7 @@ class ModuleChecks:
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *shlex.split(check.arguments or "")]
-            return LoopingScript(argv, group, environment, self._on_news, first_s)
+            return LoopingScript(argv, group, environment, self._looked, first_s)
         daemon = self._outside
         around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
         pace = LookPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s)
@@ -121,4 +131,9 @@ class ModuleChecks:
         if resource in self._watches:
             watch = self._watches[resource][1]
             self._outside.note("module.check", f"{resource} is {watch.state}: {watch.text}")
+        self._looked()
+
+    def _looked(self) -> None:
+        watches = self._watches.items()
+        self.untried.passed({name for name, (_, one) in watches if one.good and one.state is not ResourceState.DOWN})
         self._on_news()

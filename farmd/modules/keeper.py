@@ -39,6 +39,7 @@ from farmd.modules.machine import (
 )
 from farmd.modules.outside import DaemonCalls, OtherNodes
 from farmd.modules.scripts import ScriptRunner
+from farmd.modules.untried import UntriedChecks
 
 _REST_S = 0.15
 """The pause before an order stops an application that is well.
@@ -76,7 +77,8 @@ class ModuleKeeper:
         """When the module's scripts last started or stopped the application."""
         group = f"{config.name}-{self._file.now.group}"
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
-        self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", self._judge)
+        untried = UntriedChecks(config, self._file)
+        self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge)
         self._application = ApplicationRunner(config, self.scripts, outside.tell)
         self._rules = failover_rules(config)
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
@@ -358,7 +360,7 @@ class ModuleKeeper:
 
     def _due(self) -> Due:
         """What failover rules ask for, with what the checks saw last."""
-        return decide(self._rules, {**self.checks.states(), **self._far}, self.checks.seen())
+        return decide(self._rules, {**self.checks.for_rules(), **self._far}, self.checks.seen())
 
     def _judge(self) -> None:
         """A check has news."""

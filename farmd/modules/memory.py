@@ -8,7 +8,7 @@ import json
 import secrets
 import shlex
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -54,6 +54,8 @@ class ModuleMemory:
     """The systemd units that farmd has started for it."""
     since: str = ""
     """When the module's scripts last started or stopped the application, in UTC."""
+    checks: Mapping[str, bool] | None = None
+    """By a digest of each check, whether farmd acts on it (`farmd.modules.untried`). None: not recorded yet."""
 
 
 class MemoryFile:
@@ -109,10 +111,10 @@ class MemoryFile:
 def digest_of(folder: Path) -> str:
     """What `ModuleMemory.configured` is for the module whose files are in `folder`."""
     files = sorted(path for path in folder.rglob("*") if path.is_file())
-    return hashlib.sha256(b"".join(map(_content, files))).hexdigest()[:16]
+    return hashlib.sha256(b"".join(map(content_of, files))).hexdigest()[:16]
 
 
-def _content(path: Path) -> bytes:
+def content_of(path: Path) -> bytes:
     """The file's content, or its time of change if farmd may not read the file. Scripts may: they have all rights."""
     try:
         return path.read_bytes()
@@ -140,6 +142,7 @@ def load(folder: Path) -> ModuleMemory:
             at_boot=str(data.get("at_boot", "")),
             services=tuple(map(str, data.get("services", ()))),
             since=str(data.get("since", "")),
+            checks=None if data.get("checks") is None else dict(data["checks"]),
         )
     return ModuleMemory()
 

@@ -27,7 +27,9 @@ from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.decisionlog import decisions
 from farmd.daemon.eventlog import EventLog
 from farmd.daemon.farresources import FarResources
+from farmd.daemon.moduledata import data_of
 from farmd.daemon.modulehost import ModuleHost
+from farmd.daemon.moduleproblems import module_problems
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.host import systemd
 from farmd.host.systemd import UnitState
@@ -370,7 +372,9 @@ def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[
     config = make('[[check]]\nscript = "watch"').config
     (check,) = config.checks
     scripts, outside = cast(ScriptRunner, None), cast(DaemonCalls, None)
-    checks = ModuleChecks(replace(config, checks=(replace(check, goes_on=True),)), scripts, outside, "", lambda: None)
+    checks = ModuleChecks(
+        replace(config, checks=(replace(check, goes_on=True),)), scripts, outside, "", MagicMock(), lambda: None
+    )
     checks.set(check.resource, ResourceState.DOWN)
     checks.set("custom.queue", ResourceState.DOWN)
     assert checks.states() == {"custom.queue": ResourceState.DOWN}
@@ -576,3 +580,50 @@ def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
     """The check would fail, and farmd would restart a healthy application while it ends."""
     unit = Path(__file__).parents[2] / "packaging/debian/farmd.service"
     assert "KillMode=mixed" in unit.read_text().splitlines()
+
+
+CACHE_CHECK = 'services = ["nginx"]\n[[check]]\nname = "cache"\nservice = "{}"\ninterval = "100ms"\nfall = 1\n'
+
+
+async def cache_is(keeper: ModuleKeeper, state: ResourceState) -> None:
+    await until(lambda: keeper.checks.states() == {"service.nginx": ResourceState.UP, "service.cache": state})
+
+
+@pytest.mark.parametrize("first", ['services = ["nginx"]', CACHE_CHECK.format("redis")], ids=["added", "changed"])
+@pytest.mark.parametrize("more", ["", 'when = "before"\naction = "wait"'], ids=["restart", "wait"])
+@pytest.mark.parametrize("is_standby", [False, True])
+def test_a_new_check_is_only_reported_until_it_has_passed_once(
+    make: Callable[[str], ModuleKeeper],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    first: str,
+    more: str,
+    is_standby: bool,
+) -> None:
+    units, mistaken = Units(monkeypatch, "redis"), CACHE_CHECK.format("rebis") + more
+
+    async def begun(text: str) -> ModuleKeeper:
+        keeper = make(text)
+        keeper.machine.allowed = not is_standby
+        await keeper.begin()
+        return keeper
+
+    async def story() -> None:
+        await end(await begun(first))
+        await end(await begun(mistaken))
+        keeper = await begun(mistaken)
+        keeper.allow(True, at_once=False)
+        await cache_is(keeper, ResourceState.DOWN)
+        (problem,) = module_problems([data_of(keeper, [])])
+        assert (keeper.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
+        assert "service.cache that has never passed: rebis" in problem["text"]
+
+        units.running.add("rebis")
+        await cache_is(keeper, ResourceState.UP)
+        await end(keeper)
+        units.running.remove("rebis")
+        keeper = await begun(mistaken)
+        await until(lambda: bool(decided(tmp_path)))
+        await end(keeper)
+
+    asyncio.run(story())

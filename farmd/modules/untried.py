@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A check that was added to a started module, or changed, is *untried* until it has passed once on this node.
+
+farmd reports an untried check, but does not act on it: a typo in a check must not end a healthy application. The
+module's file remembers this, so that neither a reboot nor a standby's takeover makes a mistaken check count.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Set
+from dataclasses import fields, replace
+
+from farmd.base.lack import may_be_gone
+from farmd.config.module import CheckKind, ModuleCheck, ModuleConfig
+from farmd.modules.memory import MemoryFile, content_of
+
+_PACE = ("interval_s", "rise", "fall")
+"""These settings cannot make a good look bad, so a check stays the same check if they change."""
+
+
+class UntriedChecks:
+    """The untried checks of one module."""
+
+    def __init__(self, config: ModuleConfig, file: MemoryFile) -> None:
+        self._config, self._file = config, file
+        self._digests: dict[str, str] = {}
+        self.resources: frozenset[str] = frozenset()
+        """The resources that the untried checks set."""
+
+    def begin(self) -> None:
+        """Compare the module's checks with those that the last farmd knew."""
+        config, before = self._config, self._file.now
+        self._digests = {
+            check.resource: _digest(check, config)
+            for check in config.checks
+            if not (check.kind is CheckKind.SERVICE and check.target in config.services)  # That is the application.
+        }
+        known, new_counts = before.checks or {}, before.checks is None or not before.wanted
+        self._keep(frozenset(name for name, digest in self._digests.items() if not known.get(digest, new_counts)))
+
+    def passed(self, resources: Set[str]) -> None:
+        """The checks of these resources are good now."""
+        if self.resources & resources:
+            self._keep(self.resources - resources)
+
+    def _keep(self, resources: frozenset[str]) -> None:
+        self.resources = resources
+        checks = {digest: name not in resources for name, digest in self._digests.items()}
+        if checks != self._file.now.checks:
+            self._file.write(replace(self._file.now, checks=checks))
+
+
+def _digest(check: ModuleCheck, config: ModuleConfig) -> str:
+    """Defaults are left out, so that a version of farmd with one more setting finds the same digest."""
+    settings = [
+        f"{one.name}={value}"
+        for one in fields(check)
+        if (value := getattr(check, one.name)) != one.default and one.name not in _PACE
+    ]
+    digest = hashlib.sha256("\n".join(sorted(settings)).encode())
+    if check.kind is CheckKind.SCRIPT:
+        with may_be_gone():
+            digest.update(content_of(config.scripts / check.target))
+    return digest.hexdigest()[:16]
