@@ -13,6 +13,8 @@ class LoopCounter:
     max_loop: int
     interval_s: float
     _at: list[float] = field(default_factory=list)
+    in_a_row: int = 0
+    """How many actions were counted since the application was last well."""
 
     def count(self, now_s: float) -> int:
         """How many actions of the last interval are counted."""
@@ -26,11 +28,26 @@ class LoopCounter:
         if self.count(now_s) >= self.max_loop:
             return False
         self._at.append(now_s)
+        self.in_a_row += 1
         return True
+
+    def mended(self) -> None:
+        """The application is well again: from now on, all actions against that fault count as one."""
+        if self.in_a_row:
+            del self._at[-self.in_a_row : -1]
+        self.in_a_row = 0
 
     def reset(self) -> None:
         """A person gave an order: what went wrong before does not count any more."""
         self._at.clear()
+        self.in_a_row = 0
+
+    @property
+    def too_many(self) -> str:
+        """Why `allow` has refused, in words."""
+        if self.in_a_row >= self.max_loop:
+            return f"after {self.in_a_row} restarts that did not help"
+        return f"after more failures within {self.interval_s / 3600:.3g} h than max_loop = {self.max_loop} allows"
 
     def ages_s(self, now_s: float) -> list[float]:
         """How long ago each counted action was, for the module's file."""

@@ -190,7 +190,7 @@ class ModuleMachine:
 
     @property
     def gave_up(self) -> bool:
-        """The module was stopped because restarts did not help, and nobody has started it since."""
+        """The module was stopped because it failed too often, and nobody has started it since."""
         return not self.wanted and self.trouble.startswith(_FOR_GOOD)
 
     @property
@@ -239,6 +239,7 @@ class ModuleMachine:
 
     def well(self) -> None:
         """Its application has answered every check."""
+        self.loops.mended()
         self.left_ill, self._in_vain = False, 0
 
     def note_others(self, *, can: bool) -> list[ModuleCommand]:
@@ -277,9 +278,9 @@ class ModuleMachine:
         if is_counted and not self.loops.allow(now_s) and (may_stay_ill or self.others_can):
             if may_stay_ill:
                 self.left_ill = True
-                text = f"is left running after {self.loops.max_loop} restarts that did not help: {cause}"
+                text = f"is left running {self.loops.too_many}: {cause}"
                 return [Report("module.left_ill", text, cause)]
-            text = f"{_FOR_GOOD} after {self.loops.max_loop} restarts that did not help: {cause}"
+            text = f"{_FOR_GOOD} {self.loops.too_many}: {cause}"
             return [*self._give_up("module.gave_up", text, cause), *self._advance()]
         rest: list[ModuleCommand] = []
         if is_counted and self._in_vain and (not self.others_can or (self._is_farm and starts)):

@@ -59,9 +59,9 @@ def after_start(text: str, teller: str) -> str:
 # -- a module ---------------------------------------------------------------------------------------------------------
 
 _OUTCOMES = {
-    "module.gave_up": "was stopped for good, as restarts did not help",
+    "module.gave_up": "was stopped for good, after too many failures",
     "module.stopped": "was stopped",
-    "module.left_ill": "is left running, as restarts did not help",
+    "module.left_ill": "is left running, after too many failures",
     "module.failed": "could not start",
     "module.hands_over": "was handed over to its other node",
     "module.wait": "was stopped and waits",

@@ -131,8 +131,15 @@ def test_a_website_whose_database_is_away_four_times_a_day_comes_back_each_time(
 
     run.machine.well()
     assert not run.machine.left_ill
+    for _ in range(2):  # The fault that is over counts once.
+        run.take(run.machine.fail(ModuleAction.RESTART, "was killed", run.now_s))
     assert run.take(run.machine.fail(ModuleAction.RESTART, "was killed", run.now_s)) == CLEAN_STOP
-    assert run.reports == ["module.restart"] * 3 + ["module.left_ill", "module.gave_up"]
+    assert run.reports == ["module.restart"] * 3 + [
+        "module.left_ill",
+        "module.restart",
+        "module.restart",
+        "module.gave_up",
+    ]
 
 
 def test_an_order_of_a_person_and_time_forgive_failures() -> None:
@@ -437,3 +444,17 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
         assert (await settled()).at_boot is BootPolicy.AUTO
 
     asyncio.run(story())
+
+
+def test_a_fault_that_is_over_counts_once_and_the_fourth_fault_stops_the_module() -> None:
+    run = Run()
+    run.take(run.machine.start())
+    for restarts in (3, 2, 1):
+        for _ in range(restarts):
+            run.take(run.machine.fail(ModuleAction.RESTART, "it has ended", run.now_s))
+        run.machine.well()
+    assert run.reports == ["module.restart"] * 6
+
+    run.machine.loops.interval_s = 86400.0
+    run.take(run.machine.fail(ModuleAction.RESTART, "it hangs", run.now_s))
+    assert run.machine.trouble == "stopped for good after more failures within 24 h than max_loop = 3 allows: it hangs"
