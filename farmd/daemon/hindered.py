@@ -15,7 +15,10 @@ from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Rule
 
-START = "Start the service; `systemctl --failed` and `journalctl -u UNIT` say why it is not running"
+START = (
+    "If the service runs, let it listen on the VIP or on all addresses: `ss -lntup` shows where it listens. "
+    "If not, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
+)
 START_FARMD = "Run `systemctl start farmd` on {}"
 _WHY = {Hindrance.NOT_WELL: "its module is not well there", Hindrance.UNATTENDED: "farmd does not run there"}
 

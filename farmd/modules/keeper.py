@@ -129,7 +129,7 @@ class ModuleKeeper:
             if before.services != self.config.services:
                 await self._application.start_services()
             self.machine.adopt()
-            self._outside.tell("module.adopted", "ran when farmd ended: farmd now checks whether it still runs")
+            self._outside.tell("module.adopted", "is left as it is, and its checks go on")
             self._settle()
             return
         if may_run:

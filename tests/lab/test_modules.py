@@ -120,7 +120,7 @@ def test_the_application_outlives_farmd_and_loses_its_clients_also_when_the_disk
     with started_on_a_disk_of_its_own(web.farm, "node2") as disk:
         web.farm.wait("farmd is back", lambda: web.data("node2")["serving"])
         assert web.master("node2") == master
-        assert "web ran when farmd ended" in log_of(web.farm, "node2", before)
+        assert "web is left as it is" in log_of(web.farm, "node2", before)
         assert "clients" not in log_of(web.farm, "node2", before)
 
         subprocess.run(["fsfreeze", "--freeze", disk], check=True)  # It takes no write, and refuses none either.

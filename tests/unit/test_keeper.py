@@ -134,7 +134,7 @@ def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
 
     asyncio.run(story())
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100) if one["type"] == "module.adopted"]
-    assert told == ["ran when farmd ended: farmd now checks whether it still runs"]
+    assert told == ["is left as it is, and its checks go on"]
 
 
 def test_another_service_takes_the_place_of_the_one_before(
