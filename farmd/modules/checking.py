@@ -108,16 +108,16 @@ class ModuleChecks:
         for check in self._config.checks:
             name, wanted = check.resource, phases[check.phase]
             if wanted and name not in self._watches:
-                self._watches[name] = check, self._watch(check, is_new)
+                self._watches[name] = check, self._watch(check, machine.patience if is_new else 0)
             elif not wanted and name in self._watches:
                 self._watches.pop(name)[1].stop()
         if known != set(self._watches):
             self._on_news()
 
-    def _watch(self, check: ModuleCheck, is_new: bool) -> CheckWatch | LoopingScript:
+    def _watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
-        first_s = _FIRST_GOOD_S if is_new and check.kind in ANSWERS else 0.0
+        first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS else 0.0
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *shlex.split(check.arguments or "")]

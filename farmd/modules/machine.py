@@ -198,6 +198,15 @@ class ModuleMachine:
         """Whether the application should get clients, as far as the machine knows."""
         return self.state in RUNNING and self.readiness is Readiness.READY
 
+    @property
+    def patience(self) -> int:
+        """How many times the usual wait a started application gets until it must answer.
+
+        It grows with each failure, or a slow application would never get through its start. It does not grow while
+        another node could run the application: that would delay the takeover.
+        """
+        return 1 if self.others_can else max(self._in_vain, 1)
+
     def adopt(self, *, wanted: bool = True) -> None:
         """The application runs already: farmd was restarted, the application was not. `wanted`: it shall go on."""
         self.state, self.readiness, self.wanted = self._running_state, Readiness.READY, wanted

@@ -18,6 +18,7 @@ import pytest
 
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
+from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.config.modulefile import parse_module
@@ -624,6 +625,33 @@ def test_a_new_check_is_only_reported_until_it_has_passed_once(
         units.running.remove("rebis")
         keeper = await begun(mistaken)
         await until(lambda: bool(decided(tmp_path)))
+        await end(keeper)
+
+    asyncio.run(story())
+
+
+def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Slow(ModuleProbe):
+        def __init__(self, *_: object) -> None:
+            self.looks = 0
+
+        async def look(self) -> str:
+            self.looks += 1
+            if self.looks < 12:  # At least 50 ms apart.
+                raise CheckFailed("nothing listens")
+            return "it answers"
+
+    monkeypatch.setattr("farmd.modules.checking.build", Slow)
+    monkeypatch.setattr("farmd.modules.checking._FIRST_GOOD_S", 0.3)
+    monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
+
+    async def story() -> None:
+        keeper = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
+        keeper.machine.others_can = False
+        await keeper.begin()
+        await until(lambda: bool(keeper.serving))
         await end(keeper)
 
     asyncio.run(story())
