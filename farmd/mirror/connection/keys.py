@@ -165,7 +165,7 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
         return HKDF(hashes.SHA256(), 48, farm.encode(), info).derive(secret)
 
     # 384 bits modulo a number of 256 bits: every key is practically equally likely.
-    owners = [
+    authority_keys = [
         ec.derive_private_key(int.from_bytes(derive(secret, b"authority")) % (_ORDER - 1) + 1, ec.SECP256R1())
         for secret in secrets
     ]
@@ -175,10 +175,10 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
         return
     new = folder.with_name(f"{folder.name}.new")
     shutil.rmtree(new, ignore_errors=True)
-    for made in make(new, farm, owners[0]):
+    for made in make(new, farm, authority_keys[0]):
         with (made / AUTHORITY).open("ab") as trusted:
-            for owner in owners[1:]:
-                also = certificate(f"farmd mirror {farm}", None, owner, owner)
+            for authority_key in authority_keys[1:]:
+                also = certificate(f"farmd mirror {farm}", None, authority_key, authority_key)
                 trusted.write(also.public_bytes(serialization.Encoding.PEM))
     (new / origin.name).write_text(fingerprint)
     sync_tree(new)
@@ -186,11 +186,10 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
     new.rename(folder)
 
 
-def make(folder: Path, name: str, owner: EllipticCurvePrivateKey | None = None) -> list[Path]:
+def make(folder: Path, name: str, authority_key: EllipticCurvePrivateKey | None = None) -> list[Path]:
     """Make an authority, and certificates for both nodes and a witness, each in its own folder. Returns the folders.
 
-    `owner` is the authority's private key. Without it, a new key is made and not kept. Raises Refused if `folder`
-    exists.
+    Without `authority_key`, the authority gets a new private key that is not kept. Raises Refused if `folder` exists.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
@@ -198,8 +197,8 @@ def make(folder: Path, name: str, owner: EllipticCurvePrivateKey | None = None) 
 
     if folder.exists():
         raise Refused(str(folder), "it exists", "Choose another folder, or remove it")
-    owner = owner or ec.generate_private_key(ec.SECP256R1())
-    authority = certificate(f"farmd mirror {name}", None, owner, owner)
+    authority_key = authority_key or ec.generate_private_key(ec.SECP256R1())
+    authority = certificate(f"farmd mirror {name}", None, authority_key, authority_key)
     pem = serialization.Encoding.PEM
     made = []
     for who in (node_name(1), node_name(2), WITNESS):
@@ -208,7 +207,8 @@ def make(folder: Path, name: str, owner: EllipticCurvePrivateKey | None = None) 
         target = folder / who.removeprefix("mirror-")
         target.mkdir(mode=0o700, parents=True)
         (target / AUTHORITY).write_bytes(authority.public_bytes(pem))
-        signed = certificate(who, authority.subject, key, owner, x509.SubjectAlternativeName([x509.DNSName(who)]))
+        names = x509.SubjectAlternativeName([x509.DNSName(who)])
+        signed = certificate(who, authority.subject, key, authority_key, names)
         (target / CERTIFICATE).write_bytes(signed.public_bytes(pem))
         with open(os.open(target / KEY, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
             file.write(secret)
