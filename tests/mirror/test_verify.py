@@ -244,7 +244,7 @@ def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_d
         said = " ".join(one.ctl("verify", code=1)["stderr"].split())
         assert "verify of m: some names differed" in said
         assert "comparing them again took over the 2 s for which changes may be frozen" in said
-        assert "do not take the copies for equal. For the next try, let programs write less" in said
+        assert "assume that the copies may differ. For the next try, let programs write less" in said
         (one.data / "after").write_bytes(b"thawed")
 
 

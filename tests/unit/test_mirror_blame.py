@@ -20,7 +20,7 @@ CONFIG = MirrorConfig("m", "ab" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:780
 def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_source: bool, subject: str) -> None:
     async def story() -> None:
         resync = Resync(CONFIG, None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
-        async with resync._awaited(1):
+        async with resync._expecting_answer(1):
             resync._on_answer({"token": 1, "error": "it has ended", "failed_on_source": failed_on_source})
             raise FarmError("/srv/db", "it cannot be synced", "Mend that")
 

@@ -26,7 +26,7 @@ from farmd.base.line import Line
 from farmd.base.lineformat import Message
 from farmd.config.mirrorfile import Directory, MirrorConfig, save
 from farmd.mirror.activitylog import journalfile
-from farmd.mirror.connection.control import KIND, Control
+from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import status as nodestatus
 from farmd.mirror.node.addresses import AddressWatch
@@ -183,7 +183,7 @@ def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(mes
         reader = asyncio.StreamReader()
         reader.feed_data(len(message).to_bytes(4, "little") + message)
         writer = SimpleNamespace(write=lambda _: None, transport=SimpleNamespace(abort=lambda: None))
-        return await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said[KIND])
+        return await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said[MESSAGE_NAME])
 
     assert asyncio.run(check()).startswith("the connection broke (")
 
@@ -414,13 +414,13 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
         await AgentCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
         assert connection.lost
         (said,) = connection.said
-        primary.peer.handlers[said[KIND]](said)
+        primary.peer.handlers[said[MESSAGE_NAME]](said)
         asked = asyncio.create_task(primary.questions.ask(claim))
         await asyncio.sleep(0.1)
         arbiter.claim.assert_not_called()
         await asked
         arbiter.claim.assert_called_once()
-        primary.peer.handlers[said[KIND]](said)
+        primary.peer.handlers[said[MESSAGE_NAME]](said)
         primary.post(PeerConnected(0))  # It is back.
         for _ in range(2):
             await primary._step()
@@ -614,7 +614,7 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
 
     async def story() -> None:
         primary, secondary = _agent(tmp_path), _agent(tmp_path)
-        monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[KIND]](said))
+        monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[MESSAGE_NAME]](said))
 
         async def verify(outcome: object, *, repair: bool = False) -> None:
             monkeypatch.setattr(primary.comparisons, "_find_differences", AsyncMock(return_value=outcome))

@@ -273,7 +273,7 @@ def test_a_file_of_keys_that_is_wrong_is_named_with_its_reason(tmp_path: Path) -
     make(tmp_path / "keys", "db")
     with pytest.raises(BadRequest, match="the folder has node-1, node-2"):
         Keys(tmp_path / "keys").check(1)
-    for name, text, cause in (("ca.pem", None, "no such file"), ("node.key", "x", "no PEM file")):
+    for name, text, cause in (("ca.pem", None, "no such file"), ("node.key", "x", "not a PEM file")):
         path = tmp_path / "keys/node-1" / name
         path.write_text(text) if text else path.unlink()
         with pytest.raises(BadRequest, match=cause) as caught:
@@ -290,7 +290,7 @@ def test_a_file_of_keys_that_is_cut_short_is_named(tmp_path: Path, name: str) ->
     assert caught.value.subject == str(path)
 
 
-@pytest.mark.parametrize(("name", "cause"), [("ca.pem", "has not signed node.pem"), ("node.key", "not fit node.pem")])
+@pytest.mark.parametrize(("name", "cause"), [("ca.pem", "has not signed node.pem"), ("node.key", "not match node.pem")])
 def test_a_file_of_another_keygen_is_named(tmp_path: Path, name: str, cause: str) -> None:
     ours, foreign = (make(tmp_path / folder, "db")[0] / name for folder in ("ours", "foreign"))
     foreign.replace(ours)
@@ -510,7 +510,7 @@ def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
     with pytest.raises(BadRequest, match="they are for mirror-node-2, and this is mirror-node-1"):
         Keys(folders[1]).check(1)
     (folders[0] / "node.key").write_text("no key")
-    with pytest.raises(BadRequest, match=r"node-1/node.key: it is no PEM file"):
+    with pytest.raises(BadRequest, match=r"node-1/node.key: it is not a PEM file"):
         Keys(folders[0]).check(1)
 
 

@@ -15,8 +15,12 @@ from farmd.base.lineformat import Message
 _LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024
 """The longest message."""
-KIND = "agent_message"
-"""The field that names the kind of a message between the two agents. Messages of the core do not have it."""
+MESSAGE_NAME = "agent_message"
+"""The key under which a message between the two agents has its name, such as "announce".
+
+The name selects the handler in `MirrorPeer.handlers`. `farmd.mirror.node.secondary` lists all names.
+Messages of the core have the key "core" instead.
+"""
 
 
 class Control:
@@ -26,6 +30,7 @@ class Control:
         self._reader, self._writer, self._timeout_s = reader, writer, timeout_s
         self._heard = asyncio.Event()
         self.lost: str | None = None
+        """Why the connection has ended; None while it is open."""
 
     def say(self, message: Message) -> None:
         """Send a message, after all earlier ones. If the connection breaks, `listen` reports it."""

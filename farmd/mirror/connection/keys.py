@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The certificates by which the nodes of a mirror know each other. The mirror's own authority signs them."""
+"""The certificates by which the nodes of a mirror authenticate each other. The mirror's own authority signs them."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Keys:
         try:
             self.client()
         except OSError as error:
-            cause = f"it does not fit {CERTIFICATE} ({reason(error)})"
+            cause = f"it does not match {CERTIFICATE} ({reason(error)})"
             raise BadRequest(str(self.folder / KEY), cause, _COPY_AGAIN) from error
         if not self._is_signed():
             raise BadRequest(str(self.folder / AUTHORITY), f"it has not signed {CERTIFICATE}", _COPY_AGAIN)
@@ -109,6 +109,7 @@ class Keys:
 
 @lru_cache(maxsize=1)
 def _server(folder: Path, _versions: object) -> ssl.SSLContext:
+    """`_versions` is only a part of the cache's key: when a file changes, the context is made again."""
     return mutual(folder / CERTIFICATE, folder / KEY, folder / AUTHORITY, is_server=True)
 
 
@@ -126,9 +127,9 @@ def _unreadable(path: Path) -> str:
     except PermissionError as error:
         return f"it cannot be read ({error.strerror}); under systemd farmd may read nothing below /root or /home"
     except (OSError, ValueError) as error:
-        return f"it cannot be read ({getattr(error, 'strerror', None) or 'it is no text'})"
+        return f"it cannot be read ({getattr(error, 'strerror', None) or 'it is not text'})"
     if "-----BEGIN " not in text:
-        return "it is no PEM file"
+        return "it is not a PEM file"
     try:
         if path.name == KEY:
             load_pem_private_key(text.encode(), None)

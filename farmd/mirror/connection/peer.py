@@ -27,7 +27,7 @@ from farmd.base.errors import PeerError, Refused, reason
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig, address
-from farmd.mirror.connection.control import KIND, MAX_BYTES, Control
+from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
 from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode, encode
@@ -59,7 +59,7 @@ class ConnectionKind(IntEnum):
 
     @property
     def wire_name(self) -> str:
-        """The name of this kind in the message that tells the peer to expect a connection."""
+        """The value of "kind" in the message `announce`, which tells the peer to expect a connection."""
         return self.name.lower()
 
 
@@ -79,17 +79,17 @@ class MirrorPeer:
         self.on_socket: Callable[[ConnectionKind, int, socket.socket], None] = lambda _, __, sock: sock.close()
         """Takes the connections that are not for control, with their tokens."""
         self.handlers: dict[str, Callable[[Message], None]] = {}
-        """The handler for each kind of message from the peer's agent."""
+        """The handlers for messages from the peer's agent, by message name. A message without a handler is ignored."""
         self.control: Control | None = None
         """The present control connection; None while the peer is lost."""
         self.session = 0
         """Number of the last control connection."""
         self.hello: Hello | None = None
-        """What the peer last said of itself over the present connection."""
+        """The peer's last Hello (its role and generation) over the present connection."""
         self.trouble = ""
         """For people: why the connection broke, or why the last attempt of either node to connect failed."""
         self.barred = ""
-        """Why this node takes no new connection now; "" if it does."""
+        """Why this node neither opens nor accepts connections now; "" if nothing prevents them."""
 
     # ---- messages ----
 
@@ -146,7 +146,7 @@ class MirrorPeer:
             if isinstance(said, Hello):
                 self.hello = said
             self._post(on.PeerSaid(self.session, said))
-        elif (handle := self.handlers.get(message[KIND])) is not None:
+        elif (handle := self.handlers.get(message[MESSAGE_NAME])) is not None:
             handle(message)
 
     # ---- connections to the peer ----
@@ -168,7 +168,7 @@ class MirrorPeer:
                 step = "See that both nodes have keys from the same run of `farmctl mirror keygen`"
                 self.trouble = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
-                cause = f"it does not take this node's connection ({reason(error, 'it does not say why')})"
+                cause = f"it does not accept this node's connection ({reason(error, 'it does not say why')})"
                 self.trouble = f"peer {self.config.peer}: {cause}. See `farmctl mirror status` there"
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
@@ -189,7 +189,7 @@ class MirrorPeer:
         except (OSError, TimeoutError) as error:
             sock.close()
             cause = f"it cannot be reached ({reason(error, 'timed out')})"
-            step = "See that it runs, and that no firewall is between"
+            step = "See that it runs, and that no firewall blocks this port"
             raise PeerError(f"peer {self.config.peer}", cause, step) from error
         return sock
 
@@ -218,7 +218,7 @@ class MirrorPeer:
         self._acceptor.begin()
 
     async def move(self, place: str) -> None:
-        """Accept connections at this HOST:PORT instead. Raises OSError; the old place is kept then."""
+        """Accept connections at this HOST:PORT instead. Raises OSError; the node then keeps its old address."""
         old, acceptor = self._listener, self._acceptor
         self._listen_at(place)
         self.config = replace(self.config, listen=place)
@@ -248,7 +248,7 @@ class MirrorPeer:
             magic, kind, node, mirror, token = _GREETING.unpack(data)
             if magic != _MAGIC or mirror != self._mirror or node != self.config.other:
                 why = "it was created with another --id, or with the same --node as this server"
-                raise ConnectionResetError(f"it is no node of this mirror: {why}")
+                raise ConnectionResetError(f"it is not a node of this mirror: {why}")
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:
@@ -257,9 +257,9 @@ class MirrorPeer:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
             why = "it was silent" if isinstance(error, TimeoutError) else str(error) and reason(error)
-            # Anybody can connect. Only an agent's call may explain why the peer is not connected.
+            # Any program can connect. Only a caller that has sent `_MAGIC` may change the reason in the status.
             explains = self.control is None and data.startswith(_MAGIC)
-            # An error without a text means that the caller broke off. An earlier reason says more, so keep it.
+            # An error without a text means that the caller has disconnected. An earlier reason says more: keep it.
             if explains and (why or not self.trouble):
                 self.trouble = f"a connection from {caller} was refused: {why or _BROKE_OFF}"
             sock.close()

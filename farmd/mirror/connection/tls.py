@@ -93,5 +93,5 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
             if into:
                 with contextlib.suppress(BlockingIOError):
                     into = into[plain.send(into) :]
-    with contextlib.suppress(OSError):  # The connection broke: the engine must not wait for it.
+    with contextlib.suppress(OSError):  # The connection broke: the checksum engine must not wait for it.
         plain.shutdown(socket.SHUT_RDWR)

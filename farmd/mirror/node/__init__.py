@@ -17,5 +17,5 @@ Words:
     stream             the connection that brings each change from the primary to the secondary
     gate               whether a write may return: never, together with the peer, or alone (`AckGate`)
     checksum engine    compares two trees, and can make them equal. One run of it is a *pass*
-    memo               the checksum engine's list of files on each node. The engine skips files unchanged on both
+    memo               the checksum engine's list of files on a node. It lets a pass skip files unchanged on both nodes
 """

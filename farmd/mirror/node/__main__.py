@@ -86,7 +86,7 @@ def main() -> int:
     level = logging.DEBUG if arguments.debug else logging.INFO
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr)
     logging.getLogger("farmd.mirror.node").setLevel(level)
-    os.chdir("/")  # a working directory inside the replicated directory would keep that in use
+    os.chdir("/")  # a working directory inside the replicated directory would prevent its unmount
     try:
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(_run(folder))

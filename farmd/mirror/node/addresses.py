@@ -65,7 +65,7 @@ class AddressWatch:
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
                 raise
-            # Set this only once the arbiter is made: the peer is told this setting, and then changes its arbiter, too.
+            # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
             if agent.questions.error_while_claiming() is not None or agent.trouble.startswith(_STILL_OLD):
@@ -81,8 +81,9 @@ class AddressWatch:
         agent = self._agent
         if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
             return
-        # If the register lacks this node's generation, the core takes it for lost and claims it again. That is safe
-        # only if the peer asks the same arbiter, or this node is alone. So only then is the reading posted.
+        # If the register lacks this node's generation, a primary's core counts the register as lost and claims it
+        # again. That is safe only if the peer asks the same arbiter, or this node is alone. In other cases the core
+        # does not get the reading.
         is_shared = is_alone or agent.failover.peer_arbiter == agent.config.arbiter
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:

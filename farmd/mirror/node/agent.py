@@ -152,7 +152,7 @@ class Agent:
     # ---- the loop ----
 
     async def _step(self) -> None:
-        """Wait for an event, or until the core wants to be asked again, and do what it commands."""
+        """Wait for an event, or for the core's next timer. Then carry out the core's commands."""
         event, self._urgent = self._urgent, None
         wait_s = max(0.0, (self.core.next_wakeup_ns() - boot_ns()) / _S)
         with contextlib.suppress(TimeoutError):
@@ -171,7 +171,7 @@ class Agent:
         self._primary_watch.note(event)
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
-        # First end all work for that connection. The next connection may be there already: the core hears of it later.
+        # First end all work for that connection. A new connection may exist already: the core hears of it later.
         self._connection_tasks.cancel()
         await self._connection_tasks.wait()
         self.comparisons.on_peer_lost()
@@ -302,7 +302,7 @@ class Agent:
                         self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
     async def _sync_received(self) -> None:
-        """Sync what this node received before its promotion. The activity log must cover it until then."""
+        """Sync what this node received before its promotion. Until then the journal says "everything"."""
         try:
             await asyncio.to_thread(self.journal.sync)
         except OSError:
@@ -315,7 +315,7 @@ class Agent:
         self.post(on.DiskFailed(_LATE_WRITE_ERROR))
 
     def _event_if_unchanged(self) -> on.CopyIsIntact | None:
-        """The event for the core if the last resync has not changed anything: then the copy is still consistent."""
+        """Return CopyIsIntact if an interrupted resync has changed nothing, so that the copy is still consistent."""
         before = self.snapshot.record_if_unchanged
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
             return on.CopyIsIntact(before, from_snapshot=False)
@@ -358,10 +358,10 @@ class Agent:
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECEIVER_FOLDER)
 
-    # ---- people ----
+    # ---- orders, and events for farmd ----
 
     async def order(self, order: Order, timeout_s: float) -> None:
-        """Have the core carry out `order`. Raises its refusal, or TimedOut: then it may still be carried out later."""
+        """Have the core carry out `order`. Raises its refusal, or TimedOut. A timeout does not cancel the order."""
         answer = asyncio.get_running_loop().create_future()
         self._orders[id(order)] = order, answer
         self.post(on.Ordered(order))

@@ -41,7 +41,7 @@ class AgentFiles:
         self.record = disk.RecordFile(folder / "record")
         holds_copy = self.record.record is not None and self.record.record.generation != BLANK
         self.receiver_folder = disk.open_receiver_folder(folder)
-        """What the receiving process may write besides the copy."""
+        """A descriptor of the folder in which the receiving process may write besides the copy."""
         for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFY_FINDING):
             FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
         if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
@@ -53,7 +53,7 @@ class AgentFiles:
             directories.refuse_subvolumes(config)
         with covers.closed_after_failure(folder):
             self.root = directories.open_root(config, folder)
-            """The backing directory, or one root over several of them."""
+            """A descriptor of the backing directory, or of the common root of several backing directories."""
             with directories.opened(config, self.root) as found:
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
         remember(folder, config)

@@ -25,7 +25,7 @@ class Background:
         `work` gets a copy of each descriptor, and closes it.
         """
         if not self.is_over:
-            raise ValueError(f"{self._what} goes on already")
+            raise ValueError(f"{self._what} is already running")
         self.wait()  # the previous thread exits soon: its work has ended, or the owner has aborted it
         self._thread = threading.Thread(target=self._run, args=(work, *map(os.dup, fds)))
         self.is_over = False

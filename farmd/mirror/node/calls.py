@@ -11,7 +11,7 @@ from typing import Any
 from farmd.base.errors import BadRequest, FarmError, Refused, TimedOut
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node.agent import Agent
@@ -58,12 +58,12 @@ class AgentCalls:
         raise FarmError("the mirror's agent", f"it does not know {what!r}", "Restart the mirror on this node")
 
     async def _is_replaced(self) -> bool:
-        """Whether this copy is not primary any more, or the register says that the peer has taken over.
+        """Whether this node is not primary any more, or the register says that the peer has taken over.
 
         In the second case this node disconnects the peer. A primary then claims the register, is denied, and steps
         down.
 
-        A copy that follows the new primary already has the register's generation, so only its role shows the takeover.
+        A node that follows the new primary already has the register's generation, so only its role shows the takeover.
         """
         agent = self._agent
         register = await agent.arbiter.read()
@@ -74,7 +74,7 @@ class AgentCalls:
         return agent.core.phase is not MirrorPhase.PRIMARY
 
     def _on_handover_request(self, question: Message) -> None:
-        self._tasks.start(self._hand_over(force=question[KIND] == "asks"))
+        self._tasks.start(self._hand_over(force=question[MESSAGE_NAME] == "asks"))
 
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
@@ -100,7 +100,7 @@ class AgentCalls:
         if verb == "resync" and "rate_bytes_s" in body:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
-            self._agent.peer.say({KIND: "takes-over"})
+            self._agent.peer.say({MESSAGE_NAME: "takes-over"})
             self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
         if verb == "application-ended":
@@ -112,7 +112,7 @@ class AgentCalls:
             await self._agent.failover.refuse_swap()
             return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:
-            self._agent.peer.say({KIND: _HANDOVER_REQUESTS[verb]})
+            self._agent.peer.say({MESSAGE_NAME: _HANDOVER_REQUESTS[verb]})
             return {"text": _DONE[verb]}
         return await self._give_to_core(verb, body)
 
@@ -137,7 +137,7 @@ class AgentCalls:
             if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
             raise
-        if isinstance(order, ResyncOrder):  # Else the failures of earlier resyncs would pass for those of this one.
+        if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
             agent.trouble, agent.resync.failures_for_room = "", 0
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
@@ -156,7 +156,7 @@ class AgentCalls:
             await agent.failover.refuse_stop()
 
     async def _prepared(self, order: Promote) -> Promote:
-        """Do what a promotion needs before the core decides. Raises FarmError if there is a reason against it."""
+        """Do what a promotion needs before the core decides. Raises FarmError to refuse the promotion."""
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
@@ -192,7 +192,7 @@ class AgentCalls:
         packing.result()
 
     async def _wait_for_peer_or_its_loss(self) -> None:
-        """If the peer was primary when it last spoke, wait until it speaks again or is lost.
+        """If the peer's last Hello said "primary", wait for its next message or heartbeat, or for its loss.
 
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
         """
@@ -206,7 +206,7 @@ class AgentCalls:
 
     async def _limit(self, rate_bytes_s: object) -> Message:
         if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
-            raise BadRequest("rate_bytes_s", f"{rate_bytes_s!r} is no number of bytes", "Give 0 or more bytes a second")
+            raise BadRequest("rate_bytes_s", f"{rate_bytes_s!r} is not a valid rate", "Give 0 or more bytes a second")
         await self._agent.resync.limit(rate_bytes_s)
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
@@ -247,7 +247,7 @@ _DONE = {
     "resync": "both copies will be compared, and the peer gets what differs",
     "peer-gone": "the peer counts as lost now",
     "application-ended": "the peer may hand the module over to this node",
-    "check-swap": "nothing is known against a promotion of the peer",
+    "check-swap": "no known fault prevents a promotion of the peer",
     "ask": "the peer is asked to hand over",
     "ask-if-idle": "the peer is asked to hand over if no program uses the files",
     "verify": "",

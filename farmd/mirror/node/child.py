@@ -67,7 +67,7 @@ class ChildProcess:
 
     @property
     def pid(self) -> int:
-        """The child's process number."""
+        """The child's process id."""
         return self._process.pid
 
     @property
@@ -88,7 +88,7 @@ class ChildProcess:
         try:
             return await self._line.ask(verb, *fds, within_s=ANSWER_S, **order)
         except (DaemonUnreachable, TimedOut) as error:
-            if isinstance(error, DaemonUnreachable):  # The owner must get the event "gone" before it goes on.
+            if isinstance(error, DaemonUnreachable):  # `on_event` must get "gone" before this call raises.
                 await asyncio.wait({self._reader}, timeout=END_S)
             raise KernelError(_NAME, f"{verb} failed: {error.cause}", SEE_LOG) from error
         except FarmError as error:
@@ -115,7 +115,7 @@ class ChildProcess:
             os.kill(self.pid, signal.SIGKILL)
 
     def _reap(self, ending: int) -> None:
-        """The child has ended. The kernel says so only when every process in its PID namespace is gone."""
+        """Reap the child. Its pidfd `ending` becomes readable only when every process in its PID namespace is gone."""
         asyncio.get_running_loop().remove_reader(ending)
         os.close(ending)
         self._waker.cancel()
@@ -125,10 +125,10 @@ class ChildProcess:
     async def _keep_running(self) -> None:
         """Continue the child if it stays stopped, and kill it if it is deadlocked.
 
-        Nobody else would notice: the agent still answers the peer, so both nodes say "in sync" while programs hang.
+        The peer would not notice: this agent still answers, so both nodes say "in sync" while programs hang.
         """
         is_stopped, for_s, watch = False, 0, DeadlockWatch(self.pid)
-        with contextlib.suppress(ChildProcessError):  # It has ended.
+        with contextlib.suppress(ChildProcessError):  # The child has ended.
             while True:
                 await asyncio.sleep(1)
                 for_s += 1

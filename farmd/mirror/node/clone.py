@@ -64,7 +64,7 @@ class DirectoryClone:
                 made.add(path)
             found[path] = (*now[:2], -1) if is_young else now
         for path in self._known:  # The paths still listed here are gone from the source.
-            # Skip a path whose parent is no folder any more. The path was removed with that folder, and a symlink in
+            # Skip a path whose parent is no longer a folder. The path was removed with that folder, and a symlink in
             # the folder's place would lead out of the clone.
             if (above := found.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
                 remove_tree(self.place / path)
@@ -154,7 +154,7 @@ class ImageClone(DirectoryClone):
 
 
 def _copy_pieces(old: int, new: int, places: Iterable[int]) -> None:
-    """Copy the pieces at `places`, but write no zeros over zeros.
+    """Copy the pieces that begin at the offsets `places`, but write no zeros over zeros.
 
     After `fstrim` all free pieces count as written. Writing them all would fill the disk.
     """
@@ -173,13 +173,14 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         needed[device] += clone.needs_bytes
         disk = os.statvfs(clone.place)
         room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
-        if room < 0:  # Also a clone that shares blocks needs room for what the trial writes.
+        if room < 0:  # Even a clone that shares blocks needs room for what the trial writes.
             raise Refused(str(above), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"a second copy needs {size:.1f} GB beside it, and {room / 1e9:.1f} GB can be used"
             step = (
-                "Make room, or keep the directory and the folder above it on one XFS or Btrfs: that needs next to none"
+                "Make room, or keep the directory and the folder above it on one XFS or Btrfs, "
+                "where a clone needs almost no space"
             )
             raise Refused(str(above), cause, step)
 

@@ -38,7 +38,7 @@ _ARRIVED_NS = 60 * 1_000_000_000
 
 @dataclass(slots=True)
 class Job:
-    """One verify or diff. `what`: which of them; `state`: running, done or failed."""
+    """One verify or diff. `what`: "verify" or "diff"; `state`: running, done or failed."""
 
     what: str
     number: int
@@ -98,7 +98,7 @@ class Comparisons:
             job.state, job.result = "failed", {"error": reason_and_file(error)}
 
     def on_peer_lost(self) -> None:
-        """Fail the running job. Its task cannot do that: it may have been cancelled before its first step."""
+        """Fail the running job. The job's task cannot do that: the task may be cancelled before it starts."""
         if self.job is not None and self.job.state == "running":
             self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
 
@@ -149,7 +149,7 @@ class Comparisons:
             counters, found = await self._compare_all(PassMode.VERIFY)
             if not found:
                 return counters, []
-            again, found = await self._recheck_patiently(epoch, found, repair=repair)
+            again, found = await self._recheck_with_retries(epoch, found, repair=repair)
         except (TimedOut, TooManyFindings) as error:
             await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else found, began_ns)
             raise
@@ -179,7 +179,7 @@ class Comparisons:
             # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
             self._resync.delete_memos()
 
-    async def _recheck_patiently(
+    async def _recheck_with_retries(
         self, epoch: int, found: list[Difference], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
         names = paths_to_recheck(found, self._resync.root)
@@ -210,7 +210,7 @@ class Comparisons:
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
-                self._post(on.CopiesDisputed(False))  # A person has chosen: a resync may finish this repair.
+                self._post(on.CopiesDisputed(False))  # A person chose this copy: a resync may finish the repair.
                 await primary.note_repair(begins=True)
                 again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
                 if found:
@@ -223,7 +223,7 @@ class Comparisons:
                 f"some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s "
                 "for which changes may be frozen. They may only have been in use, or the copies may really differ"
             )
-            step = f"Until a verify ends well, do not take the copies for equal. For the next try, {WRITE_LESS}"
+            step = f"Until a verify succeeds, assume that the copies may differ. For the next try, {WRITE_LESS}"
             raise TimedOut("verify", cause, step) from error
         finally:
             resync.running = None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
+"""Distinguishes a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
 
 Some threads take the kernel's requests and the agent's orders. When idle, they wait in read(2), not on a lock. Without
 a deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for the peer
@@ -11,7 +11,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-SERVING = "mirror-fuse"
+FUSE_THREAD_NAME = "mirror-fuse"
 """The name of the threads that take the kernel's requests (`cext/mirror/device.c`)."""
 _AT_WORK = ("R", "D")
 """The states of a thread that computes, and of one that waits for a disk."""
@@ -49,7 +49,7 @@ class DeadlockWatch:
             for thread in self._tasks.iterdir():
                 facts = _facts(thread)
                 is_at_work |= facts["State"].startswith(_AT_WORK)
-                serves = facts["Name"] == SERVING or facts["Pid"] == facts["Tgid"]
+                serves = facts["Name"] == FUSE_THREAD_NAME or facts["Pid"] == facts["Tgid"]
                 if serves and "futex" in (thread / "wchan").read_text():
                     sleeps.append((thread.name, facts["voluntary_ctxt_switches"]))
             self._looks = {sleep: self._looks.get(sleep, 0) + (not is_at_work) for sleep in sleeps}

@@ -151,7 +151,7 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
         place = backing(folder, each)
         if (own := mounts.get(place)) is None:
             return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
-        if "emergency_ro" in own.options:  # Newer kernels show ext4 so after an error; older ones as "ro".
+        if "emergency_ro" in own.options:  # An ext4 after an error. Older kernels show "ro" instead.
             return f"the file system of {each.path} became read-only after an error; {check}"
         if "ro" in own.options or not own.is_writable:
             step = _how_to_make_writable(config.name, Path(each.path), own, table)
@@ -190,7 +190,7 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 def log_in_a_thread(form: str, *values: object) -> None:
     """Have another thread write a warning. Call this in the event loop.
 
-    The agent's standard error may be a file on the hanging disk. A loop that waited for it could not answer `status`.
+    The agent's standard error may be a file on the hanging disk. A blocked event loop could not answer `status`.
     """
     asyncio.get_running_loop().run_in_executor(None, lambda: logging.getLogger(__name__).warning(form, *values))
 

@@ -9,7 +9,7 @@ All this travels in the message `register`, which also says whether the sender's
 (`_UNWRITABLE`). A node sends it when it connects, and then every two seconds (`AddressWatch`). If its field `asks`
 has a number, the peer reads the register at once, and replies with that number in `answers`.
 
-A peer of an earlier release names only its arbiter. No order is refused for what such a peer does not say.
+A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse an order.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import FarmError, Refused, reason_and_file
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.disk import why_unwritable
 from farmd.mirror.protocol.acks import AckMode
@@ -32,7 +32,8 @@ from farmd.mirror.protocol.orders import Accept
 if TYPE_CHECKING:
     from farmd.mirror.node.agent import Agent
 
-_KIND = "register"
+_REGISTER = "register"
+"""The name of the message."""
 _UNWRITABLE = "is_unreachable"
 """The field that says that the file system takes no changes. Earlier releases know it by this name."""
 _READ_S = 5.0
@@ -58,7 +59,7 @@ class FailoverCheck:
         """The number of the last question that the peer has answered."""
         self._is_unwritable = False
         """The last check has found that this node's file system takes no changes."""
-        agent.peer.handlers[_KIND] = self._hear
+        agent.peer.handlers[_REGISTER] = self._hear
 
     # ---- reading and telling ----
 
@@ -106,13 +107,14 @@ class FailoverCheck:
             self.tell()
 
     def tell(self, **more: int) -> None:
-        """Tell the peer this node's settings, and what it has found."""
+        """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
         agent, config = self._agent, self._agent.config
-        if not agent.hanging_disk:  # A look at a disk that hangs would hang, too.
+        if not agent.hanging_disk:  # On a hanging disk the check would block.
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
         more[_UNWRITABLE] = self._is_unwritable
-        agent.peer.say({KIND: _KIND, "place": config.arbiter, "ack": config.ack, "fault": self._fault, **more})
+        fields = {"place": config.arbiter, "ack": config.ack, "fault": self._fault, **more}
+        agent.peer.say({MESSAGE_NAME: _REGISTER, **fields})
 
     def _hear(self, message: Message) -> None:
         if (is_unwritable := bool(message.get(_UNWRITABLE))) != bool(self._heard.get(_UNWRITABLE)):
@@ -141,10 +143,10 @@ class FailoverCheck:
                     await asyncio.sleep(_LOOK_S)
         return self._answered >= question
 
-    # ---- what follows from it ----
+    # ---- warnings and refusals ----
 
     def _said(self, field: str) -> str:
-        """What the peer has said over the present connection; "" if nothing."""
+        """A field of the peer's last message `register` over the present connection; "" if it is missing or false."""
         peer = self._agent.peer
         is_current = peer.control is not None and self._heard_in_session == peer.session
         return str(self._heard.get(field) or "") if is_current else ""
@@ -210,8 +212,8 @@ class FailoverCheck:
     def refuse_promotion(self) -> None:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.
 
-        That is so if the peer had a weaker `ack`, or if it asked a real arbiter while this node's is `operator`.
-        The agent keeps what the peer has said only in memory. After a restart it knows nothing until the peer speaks.
+        That is so if the peer had a weaker `ack`, or if only this node has the arbiter `operator`.
+        The peer's settings are kept only in memory. After a restart this check passes until the peer sends them again.
         """
         config, history = self._agent.config, self._agent.core.record.history
         if not history or history[-1].node != config.other:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.deadlock import SERVING, threads_of
+from farmd.mirror.node.deadlock import FUSE_THREAD_NAME, threads_of
 from farmd.mirror.protocol.events import DiskHangs
 
 HANG_PEER_TIMEOUTS = 3
@@ -60,6 +60,6 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
 
 def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:
     places = list(agent.config.paths)
-    if stuck != {SERVING}:  # The other threads sync the copy, or write the activity log.
+    if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the copy, or write the activity log.
         places.append(agent.folder)
     return f"the disk of {' or '.join(map(str, places))} hangs: an operation has waited for it for over {limit_s:g} s"

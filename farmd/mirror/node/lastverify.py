@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps what a verify has found for the status of both nodes, until the copies are known to be equal again."""
+"""Keeps what a verify has found until the copies are known to be equal again. The status of both nodes shows it."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from farmd.base.errors import reason
 from farmd.base.lineformat import Message
 from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath.copystate import VERIFY_FINDING
 from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.generation import History
 
-_KIND = "verified"
+_VERIFIED = "verified"
 _log = logging.getLogger(__name__)
 
 
@@ -38,7 +38,7 @@ class LastVerify:
             self._read(json.loads(finding))
         elif self._flag.is_set:
             self.differences, self._is_damaged = 1, True
-        peer.handlers[_KIND] = self._take
+        peer.handlers[_VERIFIED] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
         """Save what a verify has found, even if it is unfinished, and tell the peer.
@@ -78,7 +78,7 @@ class LastVerify:
 
     def _message(self) -> Message:
         counts = {"differences": self.differences, "not_compared": self._not_compared}
-        return {KIND: _KIND, **counts, "unreadable_on": self._unreadable_on}
+        return {MESSAGE_NAME: _VERIFIED, **counts, "unreadable_on": self._unreadable_on}
 
     def _read(self, message: Message) -> None:
         self.differences, self._not_compared = int(message["differences"]), int(message["not_compared"])

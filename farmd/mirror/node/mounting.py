@@ -187,7 +187,7 @@ class Mounting:
         if not order.get("keep"):
             self._close()
 
-    # ---- inside ----
+    # ---- helpers ----
 
     def _find_names(self) -> None:
         """Search all directories for files whose names the data path does not know, and tell it those names.

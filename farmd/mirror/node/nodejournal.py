@@ -38,7 +38,7 @@ class NodeJournal:
         """A journal that was made with other `excluded` patterns counts as damaged.
 
         Such a journal lacks the changes to files that were excluded then and are replicated now.
-        `root` is the copy, which `sync` needs; -1: none.
+        `root` is a descriptor of the copy, which `sync` needs; -1: none.
         """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
@@ -49,7 +49,7 @@ class NodeJournal:
         self.has_unsynced_data = False
         """The journal says "everything" only because this node has not synced what it received as secondary.
 
-        The next mount hands this knowledge to the data path, and clears it.
+        `PrimarySide.mount` passes this attribute to the data path, and then clears it.
         """
         self._opened, self._file_systems = ExitStack(), list[int]()
         self._syncing = threading.Lock()
@@ -57,7 +57,7 @@ class NodeJournal:
         self._has_failed = False
         """`distrust` has been called. This keeps the copy untrusted even if the flag UNTRUSTED could not be written."""
         self._has_failed_anew = False
-        """The disk has failed a write since `watch_disk`."""
+        """The disk has failed a read or a write since the last call of `watch_disk` or `clear`."""
         if root >= 0:
             self.watch_disk(root)
 
@@ -130,7 +130,7 @@ class NodeJournal:
     def must_read_disk(self) -> bool:
         """Whether a comparison must read past the page cache. What a verify has found may be on the disk only.
 
-        A verify drops the secondary's cached pages, but not the primary's. After a swap that node is the target.
+        A verify drops the secondary's cached pages, but not the primary's. After a swap the old primary is the target.
         """
         return self.is_untrusted or self._verified.is_set
 
@@ -142,7 +142,7 @@ class NodeJournal:
         return os.fsdecode(self._bypassed.detail) or "a replicated directory"  # A damaged flag names none.
 
     def forget_bypass(self) -> None:
-        """Clear the flag BYPASSED: what was written there counts as the mirror's data now, or is overwritten."""
+        """Clear the flag BYPASSED: a promotion kept the writes that bypassed the mirror, or a resync undid them."""
         self._bypassed.clear()
 
     def mark_everything(self) -> None:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Publishes the event `mirror.no-primary` once when the peer stops being primary, or is lost while it is primary.
 
-A lost connection alone is no news. Each resync that fails ends the connection, and the primary is back at once.
+A short loss of the connection is not reported: each failed resync ends the connection, and the nodes reconnect at once.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class PrimaryWatch:
         self._had_primary = False
         """The peer has said that it is primary. This node has not yet published `no-primary`, nor taken over."""
         self._news = ""
-        """The event's text: what has become of that primary. It is held back while this node asks the arbiter."""
+        """The part of the event's text that says what became of the primary. It is kept until the phase is WAITING."""
 
     def note(self, event: Event | None) -> None:
         """Call this after the core has handled `event`."""

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a primary whether the application of its module may still run on the other server.
 
-If the primary did not know: 1. Node 1 is replaced as primary while its farmd hangs, so its application runs on. 2. Node
-1 is resynced and gets the module back. That application then writes into the new files, from what it remembers of the
-old data.
+Otherwise:
+
+1. Node 1 is replaced as primary while its farmd hangs, so its application keeps running.
+2. Node 1 is resynced and gets the module back. The old application writes outdated data from its memory into the files.
 
 Only mirrors of a module use this. For other mirrors `might_run` stays true, and has no effect.
 """
@@ -11,11 +12,11 @@ Only mirrors of a module use this. For other mirrors `might_run` stays true, and
 from __future__ import annotations
 
 from farmd.base.lineformat import Message
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.protocol.commands import MirrorEventType
 
-_KIND = "old-application"
+_OLD_APPLICATION = "old-application"
 
 
 class OldApplication:
@@ -27,7 +28,7 @@ class OldApplication:
         self._peer = peer
         self._said_in_session: int | None = None
         """The session in which the peer has said that its old application may still run."""
-        peer.handlers[_KIND] = self._hear
+        peer.handlers[_OLD_APPLICATION] = self._hear
 
     @property
     def might_run_there(self) -> bool:
@@ -47,7 +48,7 @@ class OldApplication:
         self._tell()
 
     def _tell(self) -> None:
-        self._peer.say({KIND: _KIND, "may_run": self.might_run})
+        self._peer.say({MESSAGE_NAME: _OLD_APPLICATION, "may_run": self.might_run})
 
     def _hear(self, message: Message) -> None:
         self._said_in_session = self._peer.session if message.get("may_run") is True else None

@@ -78,7 +78,7 @@ class PrimarySide:
         self.idle_wait_s = IDLE_WAIT_S
         """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
-        """What `stats` returned last. While the data path owes an answer, `unanswered_since_s` says since when."""
+        """What `stats` returned last. Its key `unanswered_since_s` has the time of the first unanswered request."""
 
     @property
     def data_path_pid(self) -> int | None:
@@ -119,7 +119,7 @@ class PrimarySide:
             directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
-        journal.has_unsynced_data = False  # The data path has taken this over (`logs_unsynced`).
+        journal.has_unsynced_data = False  # The data path tracks this from now on (`logs_unsynced`).
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
@@ -130,15 +130,13 @@ class PrimarySide:
                 raise
 
     async def set_gate(self, gate: AckGate) -> None:
-        """Set whether writes may return without the peer.
-
-        Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
-        """
+        """Set whether writes may return without the peer."""
         self._gate = gate
         try:
             if gate is AckGate.CLOSED and self.is_stuck:
                 await self._end()
             elif gate is AckGate.ALONE and self._child is not None:
+                # Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
                 await self._child.do("go-alone", unless_attached=True)
             elif gate is AckGate.CLOSED and self._mounted:
                 await self.detach()
@@ -213,7 +211,7 @@ class PrimarySide:
         if self._uncovered:
             self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
             self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
-            await self.mark_everything()  # If that fails, it is tried again.
+            await self.mark_everything()  # If this raises, `_uncovered` stays, and the next call tries again.
             for path in sorted(self._uncovered):
                 self._post(CopyTouched(path))
             self._uncovered.clear()
@@ -258,16 +256,13 @@ class PrimarySide:
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both copies and post CheckpointEnded, or drop the peer.
-
-        This needs no time limit: the data path drops a peer that takes too long, and `hangingdisk` watches this disk.
-        """
+        """Sync both copies and post CheckpointEnded, or drop the peer if the sync fails."""
         if self._child is None:
             return
         try:
             ended = self._long_orders.begin("checkpoint")
             await self._child.do("checkpoint")
-            await ended
+            await ended  # Needs no timeout: the data path drops a slow peer, and `hangingdisk` watches the local disk.
             self._post(CheckpointEnded(session))
         except FarmError as error:
             self._peer.drop(f"the last checkpoint failed: {error.cause}")
@@ -288,12 +283,12 @@ class PrimarySide:
     # ---- what a resync needs ----
 
     async def freeze(self) -> None:
-        """Freeze changes. None is under way on return."""
+        """Make new changes wait until `thaw`. On return no change is under way."""
         await self._data_path().do("freeze")
         self._data_path().is_frozen = True
 
     async def thaw(self) -> None:
-        """Thaw changes."""
+        """End the freeze: waiting changes go on."""
         if self._child is not None:
             self._child.is_frozen = False
         await self._do_if_mounted("thaw")
@@ -306,7 +301,7 @@ class PrimarySide:
             raise TimeoutError("the peer is behind") from error
 
     async def received_is_synced(self) -> None:
-        """What this node received before its promotion is on its disk now: the activity log need not cover it."""
+        """Tell the activity log that this node has synced the data it received before its promotion."""
         await self._do_if_mounted("log", received_is_synced=True)
 
     async def mark_everything(self) -> None:
@@ -368,12 +363,9 @@ class PrimarySide:
         await asyncio.to_thread(image.drop)
 
     async def _do_if_mounted(self, verb: str, **order: Any) -> Message:
-        """Give the data path an order.
-
-        Returns {} if nothing is mounted or the order fails. If the data path has died, a separate event reports that.
-        """
+        """Give the data path an order. Returns {} if nothing is mounted or the order fails."""
         if self._child is not None and self._mounted:
-            with contextlib.suppress(KernelError):
+            with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
                 return await self._child.do(verb, **order)
         return {}
 

@@ -73,7 +73,7 @@ class ArbiterQuestions:
         return TimedOut("promote", cause, f"{self._error.next_step}. {then}")
 
     def end_delay(self) -> None:
-        """Let a claim to go on alone be sent at once again: see `_delay_claim`."""
+        """End the delay that `_delay_claim` has begun: this node may claim to go on alone."""
         self._may_claim_alone.set()
 
     async def _answer_to(

@@ -43,6 +43,9 @@ from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.logtarget import LogResyncTarget
 
 _TELL_S = 0.5
+"""Seconds between two events `progress`."""
+_NO_ERRNO = -1
+"""The `code` of the event `ended` after an error that has no errno."""
 
 
 class Receiving:
@@ -169,7 +172,7 @@ class Receiving:
                 )
             return {"type": "ended", "code": code, "text": text}
         except FarmError as error:
-            return {"type": "ended", "code": -1, "text": str(error)}
+            return {"type": "ended", "code": _NO_ERRNO, "text": str(error)}
 
 
 def _confine(order: Message, fds: list[int]) -> None:

@@ -26,7 +26,7 @@ from farmd.base.handles import through
 from farmd.base.lineformat import Message
 from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.beneath import DISK_ERRORS
@@ -39,7 +39,7 @@ from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
 
 _log = logging.getLogger(__name__)
 _MOST_FREEZE_FACTOR = 8
-"""The last pass gets at most so many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
+"""The last pass gets at most this many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
 ANSWER_S = 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
@@ -63,7 +63,7 @@ class TooManyFindings(FarmError):
     def __init__(self, found: list[Difference]) -> None:
         cause = f"more than {len(found):,} names differed or could not be compared while both copies were in use"
         step = (
-            "Verify again when less is written. If it stays so, see `dmesg` on both nodes, and find out which copy "
+            "Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which copy "
             "is right: a resync overwrites the secondary's"
         )
         super().__init__("verify", cause, step)
@@ -116,7 +116,7 @@ class Resync:
         That pass looks at every name, so no fixed limit is enough for every tree.
         """
         self._next_try_s = 0.0
-        """After such a timeout, no comparison begins before this monotonic time, so that programs get to write."""
+        """After a timeout of the last pass, the next try waits until this monotonic time. Programs write meanwhile."""
         self._target_progress: PassProgress | None = None
         peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
 
@@ -137,7 +137,7 @@ class Resync:
         self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
         if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
-            self._peer.say({KIND: "pace", "read_bytes_s": reads})
+            self._peer.say({MESSAGE_NAME: "pace", "read_bytes_s": reads})
         await self._pace_log_resync(rate_bytes_s)
 
     def _on_found(self, message: Message) -> None:
@@ -190,9 +190,9 @@ class Resync:
                 return
             except LogWrong as error:
                 _log.warning("%s", error)
-                # The stream that `_from_log` announced was closed unused. The target takes a stream's end for a
+                # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
                 # failure, unless a newer stream was announced. So announce one, and never open it.
-                self._peer.say({KIND: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
+                self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)
 
@@ -201,9 +201,11 @@ class Resync:
         try:
             log_token, token = _token(), _token()
             # Send the stream's token first. Then the target replaces its receiving process before the resync.
-            self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
-            self._peer.say({KIND: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape})
-            async with self._awaited(log_token):
+            self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
+            self._peer.say(
+                {MESSAGE_NAME: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape}
+            )
+            async with self._expecting_answer(log_token):
                 link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
                 with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
                     result = await primary.resync_from_log(link, stream, token, epoch, self._rate)
@@ -274,8 +276,8 @@ class Resync:
     async def attach_stream(self, primary: PrimarySide, epoch: int, *, anew: bool = False) -> None:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
-        # Send the new token first, so that the peer does not take the end of the old stream for a failure.
-        self._peer.say({KIND: "announce", "kind": "stream", "token": token, "epoch": epoch})
+        # Send the new token first, so that the peer does not treat the end of the old stream as a failure.
+        self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
         if anew:
             await primary.end_stream()
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
@@ -297,11 +299,11 @@ class Resync:
         """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
         token = _token()
         for names in in_parts(only or (), lambda path: path):
-            self._peer.say({KIND: "names", "token": token, "paths": [path.hex() for path in names]})
+            self._peer.say({MESSAGE_NAME: "names", "token": token, "paths": [path.hex() for path in names]})
         probe = PROBE_BYTES if mode is PassMode.DIFF else 0
-        async with self._awaited(token) as answered:
+        async with self._expecting_answer(token) as answered:
             self._peer.say(
-                {KIND: "announce", "kind": "checksum_pass", "token": token}
+                {MESSAGE_NAME: "announce", "kind": "checksum_pass", "token": token}
                 | {"mode": int(mode), "reads": int(reads), "probe": probe, "shape": self.config.shape}
                 | {"only": only is not None}
             )
@@ -327,7 +329,7 @@ class Resync:
         return answer["progress"], found
 
     @asynccontextmanager
-    async def _awaited(self, token: int) -> AsyncIterator[asyncio.Future[Message]]:
+    async def _expecting_answer(self, token: int) -> AsyncIterator[asyncio.Future[Message]]:
         """Inside this context an answer with this token is expected from the peer.
 
         If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
@@ -360,7 +362,7 @@ def _said_by_peer(cause: str) -> PeerError:
 
 @asynccontextmanager
 async def changes_frozen(primary: PrimarySide) -> AsyncIterator[None]:
-    """Freeze changes inside this context. They thaw in any case."""
+    """Freeze changes inside this context. They are thawed even after an error or a cancellation."""
     try:
         await primary.freeze()
         yield

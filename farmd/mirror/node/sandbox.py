@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sandbox in which a trial starts a database on a clone. It keeps the database from real files and the network.
+"""The sandbox in which a trial starts a database on a clone. The server's own files are read-only in it.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
 clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
@@ -37,9 +37,8 @@ from farmd.mirror.datapath.native import library
 from farmd.mirror.resync.attributes import give_owner_and_mode
 
 _EMPTY = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
-_HERE, _RECURSIVE, _READ_ONLY = -100, 0x8000, 1
-"""AT_FDCWD, AT_RECURSIVE and MOUNT_ATTR_RDONLY."""
-_SIOCSIFFLAGS, _UP = 0x8914, 1
+_AT_FDCWD, _AT_RECURSIVE, _MOUNT_ATTR_RDONLY = -100, 0x8000, 1
+_SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 _TIMED_OUT = 124
 """The exit status of a script that ran too long, as with timeout(1)."""
 
@@ -56,7 +55,7 @@ class Sandbox:
     environment: Mapping[str, str]
     within_s: float
     clones: Mapping[str, Place]
-    """By replicated directory, where its clone is: a folder, or the loop device of an image."""
+    """For each replicated directory, where its clone is: a folder, or the loop device of an image."""
 
 
 def main() -> None:
@@ -84,13 +83,14 @@ def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
     """Set up the sandbox. Returns a path that keeps leading to the first clone, even if users rename folders."""
     library()  # Load it now: it may lie in a folder that is about to be hidden.
     clones = {Path(path): _open(*place) for path, place in sandbox.clones.items()}
-    libc.call("mount_setattr", _HERE, b"/", _RECURSIVE, libc.buffer(struct.pack("=4Q", _READ_ONLY, 0, 0, 0), 32), 32)
+    mount_attr = libc.buffer(struct.pack("=4Q", _MOUNT_ATTR_RDONLY, 0, 0, 0), 32)
+    libc.call("mount_setattr", _AT_FDCWD, b"/", _AT_RECURSIVE, mount_attr, 32)
     for folder in map(Path, _EMPTY):
         if folder.is_dir() and not folder.is_symlink():
             _empty(folder)
     mounted = [_mount(clone, path) for path, clone in clones.items()]
     with socket.socket() as sock:
-        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _UP))
+        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _IFF_UP))
     return mounted[0]
 
 

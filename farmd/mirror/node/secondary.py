@@ -1,20 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a node does as secondary: receives the primary's stream of changes and its resyncs, while the core allows it.
 
-Messages between the two agents, beside those of the core. The field `KIND` has the message's name:
+Messages between the two agents, besides those of the core. Each has its name under the key `MESSAGE_NAME`:
 
-    from the primary   announce   what the connection with this `token` is for: `kind`, and what that needs
+    from the primary   announce   expect a connection of this `kind` with this `token`; other fields depend on `kind`
                        names      `paths` that the comparison with this `token` looks at
                        pace       how fast the comparison may read: `read_bytes_s`
                        verified   what the last verify has found; see `lastverify.py`
-    to the primary     progress   counters of the work with this `token`
-                       found      some of its `findings`
-                       answer     it has ended, or failed with an `error`
-                       asks       this node wants to be primary (`asks-if-idle`: only if no program uses the files)
-                       takes-over this node has the clients, disconnects, and wants to be primary
-    both ways          register   this node's arbiter (`place`), its `ack`, why a claim would fail (`fault`), and
+    to the primary     progress   counters of the pass with this `token`
+                       found      some `findings` of that pass
+                       answer     the pass or resync with this `token` has ended, or failed with an `error`
+                       asks       the sender wants to be primary (`asks-if-idle`: only if no program uses the files)
+                       takes-over the sender has the clients, disconnects, and wants to be primary
+    both ways          register   the sender's arbiter (`place`), its `ack`, why a claim would fail (`fault`), and
                                   whether its file system takes no changes (`is_unreachable`)
-                       old-application  whether a module's application may still run on this node (`may_run`)
+                       old-application  whether a module's application may still run on the sender (`may_run`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
 runs on either node: the node that runs it then sends the messages "from the primary".
@@ -37,7 +37,7 @@ from farmd.base.handles import path_of, scoped, through
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirrorfile import MirrorConfig
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
@@ -86,11 +86,12 @@ class SecondarySide:
         self._with_stream: ChildProcess | None = None
         """The child that got the last stream."""
         self._replaced: ChildProcess | None = None
-        """The child of a stream that the primary is about to replace. The end of that stream is no failure."""
+        """The child of a stream that the primary is about to replace. The end of that stream is expected."""
         self._child_lock = asyncio.Lock()
         self._turn = 0
         """Counts the streams, resyncs and passes that have begun to change the copy."""
         self._outcomes: dict[int, asyncio.Future[Message]] = {}
+        """The future result of each running pass or resync, by token."""
         self._names: dict[int, list[list[str]]] = {}
         self.progress: PassProgress | None = None
         """Counters of the running pass, if there is one."""
@@ -116,7 +117,7 @@ class SecondarySide:
         self._unmatched[token] = (kind, sock)
         while len(self._unmatched) > _MOST_WAITING:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
-        self._start_if_complete(token)
+        self._start_if_matched(token)
 
     def _expect(self, message: Message) -> None:
         """The primary says what the connection with this token will be for."""
@@ -125,7 +126,7 @@ class SecondarySide:
         self._expected[message["token"]] = message
         while len(self._expected) > _MOST_WAITING:
             self._expected.pop(next(iter(self._expected)))
-        self._start_if_complete(message["token"])
+        self._start_if_matched(message["token"])
 
     def _take_names(self, message: Message) -> None:
         """The primary sends some of the paths that the next pass compares."""
@@ -155,18 +156,18 @@ class SecondarySide:
 
         Raises Refused without a stream, or during a pass or resync.
         """
-        await self._following().do("pause", ms=ms)
+        await self._stream_child().do("pause", ms=ms)
 
     async def written(self) -> Message:
-        """The pieces that the stream has written since the last call, under the key `pieces`. Raises as `pause`.
+        """The pieces that the stream has written since the last call, under the key `pieces`. Raises like `pause`.
 
         The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
         copy has changes that the pieces do not name.
         """
         turn = self._turn
-        return {"pieces": (await self._following().do("written"))["pieces"], "turn": turn}
+        return {"pieces": (await self._stream_child().do("written"))["pieces"], "turn": turn}
 
-    def _following(self) -> ChildProcess:
+    def _stream_child(self) -> ChildProcess:
         """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
         if self._child is None or self._child is not self._with_stream or self._outcomes:
             raise Refused(
@@ -180,7 +181,7 @@ class SecondarySide:
         Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must
         wait for the sync.
         """
-        self._end_outcomes("this node does not receive any more")
+        self._fail_outcomes("this node does not receive any more")
         child, self._child = self._child, None
         if child is not None:
             self._tasks.start(child.end())
@@ -192,7 +193,8 @@ class SecondarySide:
         except OSError:  # Linux reports a failed write only once, so `sync` has flagged the copy as untrusted.
             self.on_failed_disk()
 
-    def _start_if_complete(self, token: int) -> None:
+    def _start_if_matched(self, token: int) -> None:
+        """Once both the message `announce` and the connection have brought `token`, start the work or refuse it."""
         if token not in self._expected or token not in self._unmatched:
             return
         message, (kind, sock) = self._expected.pop(token), self._unmatched.pop(token)
@@ -202,7 +204,7 @@ class SecondarySide:
             refusal = "this node does not receive now"
         if refusal:
             sock.close()
-            self._say({KIND: "answer", "token": token, "error": refusal})
+            self._say({MESSAGE_NAME: "answer", "token": token, "error": refusal})
         elif kind is ConnectionKind.STREAM:
             self.received = True
             self._tasks.start(self._receive_stream(sock, message))
@@ -263,7 +265,7 @@ class SecondarySide:
         if order["from_disk"]:
             order["reads"] = Reads.CONTENTS
         if self._child is not None and self._child is self._replaced:
-            self._end_outcomes("everything is compared instead")
+            self._fail_outcomes("everything is compared instead")
             await self._end_replaced()
 
         async def begin() -> None:
@@ -308,7 +310,7 @@ class SecondarySide:
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
         """Have the child do what `begin` orders. When the work has ended, send the primary its result or its error."""
-        answer: Message = {KIND: "answer", "token": token}
+        answer: Message = {MESSAGE_NAME: "answer", "token": token}
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:
             with sock:
@@ -332,7 +334,7 @@ class SecondarySide:
         if says_no_room(error):
             self._snapshot.make_room()
 
-    def _end_outcomes(self, cause: str) -> None:
+    def _fail_outcomes(self, cause: str) -> None:
         for outcome in self._outcomes.values():
             if not outcome.done():
                 outcome.set_result({"error": cause})
@@ -375,14 +377,14 @@ class SecondarySide:
         match event["type"]:
             case "progress":
                 self.progress = PassProgress.read(event["progress"])
-                self._say({KIND: "progress", "token": event["token"], "progress": event["progress"]})
+                self._say({MESSAGE_NAME: "progress", "token": event["token"], "progress": event["progress"]})
             case "found":
-                self._say({KIND: "found", "token": event["token"], "findings": event["findings"]})
+                self._say({MESSAGE_NAME: "found", "token": event["token"], "findings": event["findings"]})
             case "passed" if event["token"] in self._outcomes and not self._outcomes[event["token"]].done():
                 result = {name: event[name] for name in event.keys() - {"type", "token"}}
                 self._outcomes[event["token"]].set_result(result)
             case "ended" | "gone" if child is self._child:
-                self._end_outcomes("the receiving process ended")
+                self._fail_outcomes("the receiving process ended")
                 why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
                 self._make_room_if_full(why)
                 # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.

@@ -25,7 +25,7 @@ _STOP_S = 60
 """Equals `TimeoutStopSec` of the agent's unit. While the agent waits, it keeps renewing this time limit."""
 _LAST_EVENTS = "last-events"
 _KEPT = (MirrorEventType.CUT_OFF, MirrorEventType.RESIGNED)
-"""The events that are saved. Others would mislead after a boot: farmd would take them for news of the new agent."""
+"""The events that are saved. Others would mislead after a boot: farmd would attribute them to the new agent."""
 _log = logging.getLogger(__name__)
 
 
@@ -41,7 +41,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
         while serves() and "shutdown.target" in (jobs := await asyncio.to_thread(_jobs)):
             tell_systemd(f"EXTEND_TIMEOUT_USEC={_STOP_S * 1_000_000}")
             running = {unit for unit, runs in jobs.items() if runs and not unit.startswith("farm-mirror@")}
-            if not running and jobs == before:  # One look may fall between the end of a job and the start of the next.
+            if not running and jobs == before:  # A listing may fall between the end of a job and the start of the next.
                 return
             if running - told:
                 _log.info("the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - told)))

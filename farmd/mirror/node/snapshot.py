@@ -51,7 +51,7 @@ _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, the primary tries
 the resync again meanwhile."""
 _REST = 20
-"""Limits the cost of `look`: after a check of the snapshot that took one second, it rests for this many seconds."""
+"""Limits the cost of `look`: after a check, `look` starts no other for this many times the check's duration."""
 
 
 class CopySnapshot:
@@ -61,6 +61,7 @@ class CopySnapshot:
         self._folder, self._config = folder, config
         self._path = folder / SNAPSHOT
         self.before = folder / BEFORE
+        """The file with the record from before a resync. The receiver empties it before it changes the copy."""
         self._fingerprint = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
@@ -74,7 +75,7 @@ class CopySnapshot:
 
     @property
     def record(self) -> MirrorRecord | None:
-        """The record that belongs to the snapshot; None if there is none, or the last look found it damaged."""
+        """The record that belongs to the snapshot; None if there is none, or the last check found damage."""
         return None if self._is_damaged else read_record(self._path)
 
     @property
@@ -128,13 +129,13 @@ class CopySnapshot:
         return True
 
     async def look(self) -> None:
-        """For the status: see whether the snapshot is as it was made. A big snapshot is not looked at every time."""
+        """For the status: call `check`, unless other work on the snapshot runs or the last check is too recent."""
         is_idle = self._work is None or self._work.done()
         if is_idle and time.monotonic() >= self._next_look_s:
             await self.check()
 
     async def check(self) -> None:
-        """See now whether the snapshot is as it was made. `record` tells the result."""
+        """Compare the snapshot with its fingerprint now. If they differ, `record` is None afterwards."""
         if self._path.exists():
             await asyncio.wait({self._begin(self._check)})
 

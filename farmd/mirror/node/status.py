@@ -40,7 +40,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
             await agent.snapshot.look()
     status, config = agent.core.status(), agent.config
-    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers take "primary" for "mounted".
+    if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
     with suppress(TimeoutError):  # If the data path is busy, show its last counters instead of waiting.
         async with asyncio.timeout(_COUNTERS_S):
@@ -92,7 +92,7 @@ def may_restore_snapshot(agent: Agent) -> bool:
 
 
 def _peer_may_serve(agent: Agent) -> bool:
-    """The peer is connected, and is primary or has not said yet what it is."""
+    """The peer is connected, and is primary or has not told its role yet."""
     return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
 
 
@@ -110,7 +110,7 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
         return "in sync, but not ready for a failover"
     is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
     if is_broken and not status.connected and why_unwritable(agent.config, agent.folder):
-        # Each resync that fails ends the connection. The core would take that for a peer that does not run.
+        # Each resync that fails ends the connection. The core's sentence would suggest that the peer is down.
         return "this copy cannot be brought up to date until its file system is mended"
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     if not (may_be_promoted and status.record.consistent and (doubt := _doubt(agent))):
@@ -190,7 +190,7 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
 def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     """What is wrong with this node's disks now, or else that the peer's disk hangs; "" if nothing is known."""
     if agent.hanging_disk:
-        return f"{agent.hanging_disk}. See `dmesg`. {_way_around_the_disk(agent, in_sync=in_sync)}"
+        return f"{agent.hanging_disk}. See `dmesg`. {_hanging_disk_advice(agent, in_sync=in_sync)}"
     if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
         return unwritable or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
@@ -235,14 +235,14 @@ def _peers_hanging_disk(agent: Agent) -> str:
     return f"the disk of node {agent.config.other} hangs. See `farmctl mirror status {agent.config.name}` there"
 
 
-def _way_around_the_disk(agent: Agent, *, in_sync: bool) -> str:
-    """What happens next at a hanging disk, and what a person can do.
+def _hanging_disk_advice(agent: Agent, *, in_sync: bool) -> str:
+    """What happens next while this node's disk hangs, and what a person can do.
 
     The advice also holds for a module's mirror: the module moves when its mirror hands over.
     """
     peer, config = f"node {agent.config.other}", agent.config
     if agent.core.phase is not MirrorPhase.PRIMARY:
-        return "This node serves no more. When that disk answers, this node can become secondary, or be promoted"
+        return "This node no longer serves. When that disk answers, this node can become secondary, or be promoted"
     if in_sync and agent.failover.is_peer_copy_unwritable:
         return f"Mend this disk, or that of {peer}"
     if in_sync:

@@ -42,7 +42,7 @@ _CLONE, _INSIDE = "trial", "clone"
 _MOST_CHARACTERS = 300
 """The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
-"""At most so many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
+"""At most this many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
 _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _PAUSES = 0.8, 3
@@ -59,7 +59,7 @@ _START_SANDBOX = (
 def main() -> None:
     """Run the trial if farmd has asked for one. Remove all clones, and write the result.
 
-    Request and result are lines of `farmd.base.lineformat`. They lie in files: farmd or the trial may end first.
+    Request and result are lines of `farmd.base.lineformat`. They are kept in files, so farmd may restart meanwhile.
     """
     folder = Path(sys.argv[1]).resolve()
     config = load(folder)
@@ -163,7 +163,7 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
         line.close()
         listening.cancel()
     cause = f"the primary writes so much that the last changes cannot be cloned within {_PAUSE_S:g} s"
-    step = "Choose a calmer hour, or keep the directory and the folder above it on one XFS or Btrfs"
+    step = "Choose a time with fewer writes, or keep the directory and the folder above it on one XFS or Btrfs"
     raise Refused("this copy", cause, step)
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A child process of a mirror's agent: `python -m farmd.mirror.node.worker --control FD`.
 
-A child does one of two jobs: it mounts the directory (`mounting`), or it is confined and receives (`receiving`). So a
-child that can mount never applies a peer's changes. That child does read the peer's acknowledgements, and the peer's
+A child does one of two jobs: it mounts the directory (`mounting`), or it is confined and receives (`receiving`). So an
+unconfined child never applies a peer's changes. The child that mounts does read the peer's acknowledgements, and its
 answers in a resync. This module has nothing to do with the data path's *workers*, which are threads.
 
 FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
@@ -114,7 +114,7 @@ def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
     else:
         threading.__excepthook__(died)
     sys.stderr.flush()
-    os._exit(70)
+    os._exit(os.EX_SOFTWARE)
 
 
 def main() -> None:
@@ -122,7 +122,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--control", type=int, required=True, metavar="FD")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the agent too, which ends this process in order
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the agent too, which ends this process cleanly
     # Every child is process 1 of its PID namespace, and would ignore SIGTERM without a handler.
     signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     os.chdir("/")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 from farmd.base.errors import Refused
 from farmd.base.lineformat import Message
 from farmd.base.tasks import Tasks
-from farmd.mirror.connection.control import KIND
+from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.node import agent, arbiters
 from farmd.mirror.node.agentfiles import core_settings
 from farmd.mirror.node.calls import AgentCalls
@@ -78,7 +78,7 @@ class Copies(World):
             waiting = session.ways[host.me][Wire.CONTROL].queue
             said: object = waiting[0].message if waiting else None
             if isinstance(said, dict):  # From agent to agent, and not for the core.
-                its.process.call_soon(its.peer.handlers[said[KIND]], waiting.popleft().message)
+                its.process.call_soon(its.peer.handlers[said[MESSAGE_NAME]], waiting.popleft().message)
                 return True
         return super().deliver(host)
 
