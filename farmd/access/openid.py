@@ -58,7 +58,7 @@ def read_provider(folder: Path) -> OpenIdProvider | None:
         if name not in known or not isinstance(value, str)
     ]
     if not found and not ({"issuer", "client", "secret"} <= values.keys() and values["issuer"].startswith("https://")):
-        found = [Mistake((), "issuer (https://...), client and secret belong there", "Write them there.")]
+        found = [Mistake((), "it must set issuer (https://...), client and secret", "Write them there.")]
     if found:
         raise config_error(found, text, file)
     return OpenIdProvider(**values)
@@ -101,10 +101,10 @@ def name_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) -> s
         is_ours = is_ours and now_s < float(claims["exp"]) + _CLOCK_S
         name = str(claims[provider.claim]).lower()
     except (ValueError, LookupError, TypeError) as error:
-        cause = f"what the provider says of you cannot be read ({error!r})"
+        cause = f"the provider's ID token cannot be read ({error!r})"
         raise NotPermitted("login", cause, f"See `claim` in {FILE}") from error
     if not is_ours:
-        raise NotPermitted("login", "what the provider says is not for this cluster, or too old", "Sign in again")
+        raise NotPermitted("login", "the provider's ID token is for another login, or too old", "Sign in again")
     if provider.claim == "email" and claims.get("email_verified") is not True:
         raise NotPermitted("login", f"the provider does not vouch for {name}", f"Use another `claim` in {FILE}")
     return name

@@ -51,7 +51,7 @@ def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
             try:
                 os.mkdir(path.name, 0o700, dir_fd=above)
             except FileExistsError as error:
-                raise OSError(errno.EEXIST, "farmd needs this name: move what has it away", str(path)) from error
+                raise OSError(errno.EEXIST, "Move it away: farmd needs this path", str(path)) from error
     with scoped(open_folder(path)) as fd:
         about = os.fstat(fd)
         if about.st_uid != os.geteuid() or about.st_mode & 0o077:

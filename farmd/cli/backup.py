@@ -51,7 +51,7 @@ def backup(
             others[name] = place.read_text()
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
     text = f"{file} has the configuration, modules, keys and accounts of farm {config.farm}. "
-    text += "Keep it on none of its servers."
+    text += "Store the file outside of the cluster."
     session.tell("Backup", {"path": str(file)}, text)
 
 

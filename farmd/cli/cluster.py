@@ -170,7 +170,7 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
         session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
         return True
     _start(session, name)
-    session.done(f"{name} was a member of cluster {farm} already, and had not started. Now it has.", node=name)
+    session.done(f"{name} was a member of cluster {farm} already, and had not started. It runs now.", node=name)
     return True
 
 

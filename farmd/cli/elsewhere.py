@@ -52,7 +52,7 @@ def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, Modul
                 yield name, node, there
             else:
                 found = (one for one in there.get("modules", ()) if one["name"] == name)
-                yield name, node, next(found, f"farmd on {node} does not look after it")
+                yield name, node, next(found, f"farmd on {node} does not manage it")
 
 
 def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:

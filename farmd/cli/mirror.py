@@ -80,8 +80,8 @@ def create(
         typer.Option("--directory", metavar="[NAME=]PATH", help="What to replicate; it must exist; repeatable"),
     ],
     node: Annotated[int, typer.Option("--node", help="Which node of the mirror this server is: 1 or 2")],
-    listen: Annotated[str, typer.Option("--listen", metavar="HOST:PORT", help="Where this node is reached")],
-    peer: Annotated[str, typer.Option("--peer", metavar="HOST:PORT", help="Where the other node is reached")],
+    listen: Annotated[str, typer.Option("--listen", metavar="HOST:PORT", help="This node's address")],
+    peer: Annotated[str, typer.Option("--peer", metavar="HOST:PORT", help="The other node's address")],
     identity: Annotated[
         str | None, typer.Option("--id", help="On the second node: the id that `create` printed on the first")
     ] = None,

@@ -147,7 +147,9 @@ def add(
         elif wanted == ReadyWishes():
             modulestore.add(config, source.absolute(), parse_settings(settings or []), name)
         else:
-            step = "Leave out --vip and the like: the files say it, and --set fills a package's macros"
+            step = (
+                "Leave out --vip and similar options: the module's files set those, and --set fills a package's macros"
+            )
             raise BadRequest(str(source), "it is not one of the ready modules", step)
         text = f"module {name} is {done}: see `farmctl module show {name}`"
         begins = bool(wanted.other) and _takes_orders(config)

@@ -62,7 +62,7 @@ def status(
     session: Session,
     watch: Annotated[
         float | None,
-        typer.Option("--watch", metavar="[SECONDS]", min=0.1, help="Show it again every 2 (or so many) seconds"),
+        typer.Option("--watch", metavar="[SECONDS]", min=0.1, help="Show it again every SECONDS, by default 2"),
     ] = None,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until the farm is healthy; exit 3 if it is not in time")

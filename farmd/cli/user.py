@@ -19,7 +19,7 @@ RoleOption = Annotated[
     typer.Option(
         "--role",
         metavar="monitor|control|admin",
-        help="monitor looks; control also drains, starts, stops and moves; admin may do everything",
+        help="monitor only reads; control also drains, starts, stops and moves; admin may do everything",
     ),
 ]
 

@@ -214,7 +214,7 @@ class _RuleParser:
             found = f'"{self._peek()}"' if self._peek() else "the end"
             raise RuleError(
                 self._place(),
-                f'{found} stands where "{expected}" should',
+                f'expected "{expected}", but found {found}',
                 "Rules look like `name: if (tcp.web == down) then stop();`",
             )
         self._next += 1

@@ -208,7 +208,7 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[Mistake]:
     shared = sum(name not in single for name in groups)
     last: Path = ("group", len(file.group) - 1)
     if shared > MAX_SHARED_GROUPS:
-        cause = f'there are more than {MAX_SHARED_GROUPS} groups, "{DEFAULT_GROUP}" and modules of mode "farm" counted'
+        cause = f'there are more than {MAX_SHARED_GROUPS} groups, with "{DEFAULT_GROUP}" and modules of mode "farm"'
         yield Mistake(last, cause, "Let rules that move together share a group or a module.")
     elif len(groups) > MAX_GROUPS:
         cause = f'there are more than {MAX_GROUPS} groups and modules with clients, or of mode "light"'

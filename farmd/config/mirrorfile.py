@@ -206,10 +206,10 @@ def check(config: MirrorConfig) -> MirrorConfig:
 def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], BadRequest]]:
     """Every invalid value, with its place in the file."""
     top: dict[str, tuple[bool, str]] = {
-        "name": (bool(_NAME.fullmatch(config.name)), "a name has small letters, digits and '-', 32 at most"),
+        "name": (bool(_NAME.fullmatch(config.name)), "a name has lower-case letters, digits and '-', 32 at most"),
         "node": (config.node in (1, 2), "a mirror's nodes are 1 and 2"),
         "mirror": (bool(_ID.fullmatch(config.mirror)), "an identity has 32 hexadecimal digits"),
-        "slowdown": (config.slowdown == 0 or 1 < config.slowdown <= 100, "give 0 (off), or more than 1, 100 at most"),
+        "slowdown": (config.slowdown == 0 or 1 < config.slowdown <= 100, "give 0 (off), or above 1 and at most 100"),
         "peer_timeout_s": (
             config.peer_timeout_s >= 1,
             "give 1 or more: a peer with a slow disk may be silent for 0.6 s",
@@ -260,7 +260,7 @@ def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], Ba
         if cause is not None:
             yield ("exclude", number), BadRequest(f"exclude {pattern!r}", cause, _CORRECT)
     if each.image_bytes and each.exclude:
-        cause = "in image mode the image is all there is: nothing can be excluded"
+        cause = "in image mode the whole image is replicated: nothing can be excluded"
         yield ("exclude",), BadRequest("exclude", cause, "Leave out the patterns, or the image")
 
 

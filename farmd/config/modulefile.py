@@ -234,7 +234,7 @@ def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     for i, table in enumerate(file.check):
         given = [key for key in _kinds() if getattr(table, key) is not None]
         if len(given) != 1:
-            what = f"has {' and '.join(given)}" if given else "does not say what to look at"
+            what = f"has {' and '.join(given)}" if given else "does not say what to check"
             yield Mistake(("check", i), f"this check {what}", f"Give it exactly one of {', '.join(_kinds())}.")
             continue
         key, target = given[0], str(getattr(table, given[0]))

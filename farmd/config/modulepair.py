@@ -121,7 +121,7 @@ def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[P
             continue
         place = str(module.file)
         if not _NAME.fullmatch(module.name):
-            step = "Use small letters, digits and hyphens for a module of mode mirror."
+            step = "Use lower-case letters, digits and hyphens for a module of mode mirror."
             yield Problem(place, 0, 0, f'a mirror cannot be named "{module.name}"', step)
         if not pair.nodes:
             two = ", ".join(sorted(nodes))

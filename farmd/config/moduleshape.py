@@ -67,7 +67,7 @@ def _duration(value: object) -> float:
 
 def _unit(value: object) -> str:
     if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
-        raise refuse(f"is {shown(value)}, which no unit is called", "See `systemctl list-units --type=service`.")
+        raise refuse(f"is {shown(value)}, not the name of a systemd unit", "See `systemctl list-units --type=service`.")
     return value
 
 

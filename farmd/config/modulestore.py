@@ -184,9 +184,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
         return
     for path in pair.directories:
         if not Path(path).is_dir():
-            step = (
-                "Correct it (of a package by --set DIRECTORY=PATH), or add the module on the server that has the data"
-            )
+            step = "Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data"
             raise BadRequest(f"module {name}", f"there is no directory {path} on {config.me.name}", step)
 
 

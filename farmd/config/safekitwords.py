@@ -63,13 +63,13 @@ _RFS = (
     *("checkintv", "allocthreshold", "syncdelta", "roflags"),
 )
 _IDENT = _done("the resource's name")
-_WHEN = _done("pre: the application waits for it; both: looked at while it runs")
+_WHEN = _done("pre: the application waits for it; both: checked while it runs")
 _ACTION = _done("what follows when it fails")
-_EVERY = _done("how often it is looked at")
+_EVERY = _done("how often the check runs")
 _PATIENCE = _done("how long an answer may take")
 _TO = SafeTag(
     _DONE,
-    "what is looked at",
+    "what is checked",
     {
         "addr": _done("the address; a module is looked up on this server only, whatever stands here"),
         "port": _done("the port"),
@@ -207,7 +207,7 @@ TAGS: dict[str, SafeTag] = {
         {
             "virtual_addr": _done("the VIP; *: all"),
             "port": _done("the port; *: all"),
-            "proto": _done("tcp or udp; arp: the owner of a client answers its questions anyway"),
+            "proto": _done("tcp or udp; arp: the owner of a client answers its ARP requests anyway"),
             "filter": _done("on_addr: by client; on_port: by connection; on_ipid: by packet"),
         },
     ),
@@ -241,7 +241,7 @@ TAGS: dict[str, SafeTag] = {
             "action": _ACTION,
             "restart_services": _done("only these are restarted"),
             "class": _done("both: while the application runs; pre: before it"),
-            "start_after": _idle("it is looked at when the application has started"),
+            "start_after": _idle("it is checked when the application has started"),
         },
     ),
     "check": SafeTag(_DONE, "checks", children=("tcp", "ping", "intf", "ip", "custom", "module", "splitbrain")),
@@ -253,7 +253,7 @@ TAGS: dict[str, SafeTag] = {
     "ip": SafeTag(_DONE, "whether this server has an address", {"ident": _IDENT, "when": _WHEN}, ("to",)),
     "custom": SafeTag(
         _DONE,
-        "a script that goes on and sets its resource by `safekit set`",
+        "a script that keeps running and sets its resource by `safekit set`",
         {"ident": _IDENT, "when": _WHEN, "exec": _done("the script"), "arg": _done("its arguments"), "action": _ACTION},
     ),
     "module": SafeTag(_DONE, "another module on this server", {"name": _done("its name"), "ident": _IDENT}, ("to",)),
@@ -268,8 +268,8 @@ TAGS: dict[str, SafeTag] = {
         "failover rules",
         {
             "extends": _done("no: without the default rules"),
-            "period": _idle("rules are judged whenever a check has news"),
-            "handle_time": _idle("checks need some bad looks in a row already"),
+            "period": _idle("rules are evaluated whenever a check's state changes"),
+            "handle_time": _idle("a check already has to fail several times in a row"),
         },
     ),
 }

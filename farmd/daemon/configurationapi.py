@@ -311,7 +311,7 @@ class ConfigurationApi(Part):
                 return back_to(number, self._keeper.archive.find(number).files, files)
             case ["confirm"] if newest.is_undo:
                 step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
-                raise Refused("the change", f"{newest.why}, so farmd has taken back all but new keys", step)
+                raise Refused("the change", f"{newest.why}, so farmd has undone it, except for new keys", step)
             case ["confirm"]:
                 return files, f"revision {newest.number} is confirmed"
             case ["remove"]:

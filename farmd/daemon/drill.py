@@ -67,7 +67,7 @@ class DrillDesk(Part):
                 await (self._try(module, second, by) if only_standby else self._drill(module, first, second, by))
             except FarmError as error:
                 now = _said(await self._states(module))
-                self._end(module, [], f"{module} did not end its drill: {error.cause}. Now {now}")
+                self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
 
     async def _begin(self, request: Request) -> Operation:
         module = str(request.path_params["module"])

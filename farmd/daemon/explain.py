@@ -177,7 +177,7 @@ def _key_text(case: _Case, question: Question) -> str:
         chosen = "" if question.port is not None else " (a port of our choice: each port has its own bucket)"
         return f"{client} port {case.flow.port}{chosen}"
     if case.affinity is Affinity.PACKET_ID and case.packet is PacketKind.ICMP_ERROR:
-        return f"{client} (an ICMP error tells no packet id of the client's)"
+        return f"{client} (an ICMP error does not contain the client's packet id)"
     if case.affinity is Affinity.PACKET_ID:
         chosen = "" if question.identification is not None else " (an id of our choice: each id has its own bucket)"
         return f"{client} packet id {case.identification}{chosen}"

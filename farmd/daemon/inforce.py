@@ -298,7 +298,7 @@ def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFile
     """Refused if the farm.key of `new` is compatible with none in `known`: servers change keys at different times."""
     ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
     if len(config.members) > 1 and not any(map(ring.speaks_with, rings)):
-        cause = "the servers use another key now. They would lose each other during the change, and reset connections"
+        cause = "the servers use another key now. They would lose contact during the change, and reset connections"
         raise Refused(str(config.key_file), cause, KEY_BACK)
 
 

@@ -42,9 +42,7 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
         if state not in tuple(ResourceState):
             raise BadRequest("state", f"there is no state {state!r}", f"Give one of {', '.join(ResourceState)}")
         if "." not in resource:
-            raise BadRequest(
-                "resource", f"{resource!r} is no name of a resource", "Give class.id, such as custom.queue"
-            )
+            raise BadRequest("resource", f"{resource!r} is not a resource name", "Give class.id, such as custom.queue")
         return await host.set_resource(_name(request), resource, ResourceState(state))
 
     async def say(request: Request) -> Operation:

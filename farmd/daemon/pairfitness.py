@@ -38,7 +38,9 @@ _AGAIN_S, _MENDED_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
 """The kernel appends this to the path of a running program whose file was replaced."""
-_SAME_USERS = "Give it the same number on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
+_SAME_USERS = (
+    "Give the user the same uid on both servers: see `Both servers alike` in docs/modules.md of farmd's source"
+)
 
 
 class PairFitness:

@@ -113,7 +113,7 @@ class PlannedOrders(Part):
         body = await Body.read(request, {"at", "what", "calls"})
         at, what, calls = body.value("at", str), body.value("what", str)[:200], body.value("calls", list)
         if not _CLOCK.fullmatch(at):
-            raise BadRequest("at", f"{at[:20]!r} is no time of the day", "Give one such as 02:00")
+            raise BadRequest("at", f"{at[:20]!r} is not a time of day", "Give one such as 02:00")
         if len(self._orders) >= _MOST:
             raise BadRequest("your order", f"{_MOST} are planned already", "Cancel a planned order first")
         if not all(map(_is_call, calls)):

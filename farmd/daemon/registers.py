@@ -93,7 +93,7 @@ class Registers(Part):
         with suppress(OSError, ValueError):
             if await asyncio.to_thread(self._disk.forgot):
                 text = "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes"
-                step = f"Leave the other servers on until this is gone; it takes some {_NEW_DISK_S:g} s"
+                step = f"Leave the other servers on until this message is gone; that takes about {_NEW_DISK_S:g} s"
                 problems.append(ProblemData(severity="warning", text=text, next_step=step))
         return PartStatus(problems=problems)
 

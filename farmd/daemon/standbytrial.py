@@ -62,7 +62,7 @@ class StandbyTrial:
         script = own.read_text() if self._keeper.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
         if not script:
             step = f"Write a script {own} on both servers that starts the application and tests it"
-            raise NotFound(name, "nothing says how to start it on a clone of its data", step)
+            raise NotFound(name, "farmd does not know how to start it on a clone of its data", step)
         wanted = {"script": script, "within_s": config.guard.script_s, "environment": self._keeper.scripts.environment}
         replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True

@@ -376,7 +376,7 @@ def _member_problems(
         yield ProblemData(
             severity="warning",
             text=f"{member['name']} is drained, so it takes no new clients",
-            next_step=f"`farmctl ready {member['name']}` takes it back",
+            next_step=f"`farmctl ready {member['name']}` ends the drain",
             order="ready",
         )
     if member["state"] == MemberState.UNFIT:

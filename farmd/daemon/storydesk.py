@@ -302,7 +302,7 @@ class StoryDesk(Part):
         await self._send({**await self._compose(draft, ask=False), "text": text})
         if self._unsent:
             raise Refused("the test message", self._unsent, "Look at the table [notify] in farm.toml")
-        return Operation(accepted=True, text="the test message was taken; see whether it arrives")
+        return Operation(accepted=True, text="the test message was sent; see whether it arrives")
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
         since, until = (utc_text(datetime.fromtimestamp(at_ms / 1000, UTC)) for at_ms in (since_ms, until_ms))

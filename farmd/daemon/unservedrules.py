@@ -83,7 +83,7 @@ class UnservedRules:
                 self._tell("service.silent", silence(self._config, rule), {"rule": rule.name})
         for rule in self._missed:
             if rule not in empty:
-                self._tell("service.heard", f"rule {rule.name}: somebody serves it again", {"rule": rule.name})
+                self._tell("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
         self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.untold)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:

@@ -87,7 +87,7 @@ def too_few_votes(config: FarmConfig) -> ProblemData | None:
         return None
     voters, others = _names(config, config.voters), [one.name for one in config.members if one.id not in config.voters]
     if len(config.voters) == 1:
-        text = f"only {voters} votes: if it fails, all servers stop serving"
+        text = f"{voters} is the only voter: if it fails, all servers stop serving"
         step = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`"
         if len(others) == 1:
             step = "Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl third-vote`"
@@ -100,6 +100,6 @@ def too_few_votes(config: FarmConfig) -> ProblemData | None:
         text = "the two servers have no third vote: if one server fails, the other server stops serving, too"
         step = (
             "Choose a store for that with `farmctl third-vote`, or let a third server join. Or set `gateway` and "
-            '`profile = "available"` in farm.toml, at the risk that both serve when they lose each other'
+            '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact'
         )
     return ProblemData(severity="warning", text=text, next_step=step, order="voters" if others else "third-vote")

@@ -167,7 +167,7 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Finding:
             "GRO and clients compute checksums themselves",
             'Set `attach_mode = "auto"` in farm.toml',
         )
-    return ok("sending-on", f"{facts.name} can send packets on; whether the switch lets them pass is not tested")
+    return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
 def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Finding:

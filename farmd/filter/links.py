@@ -16,7 +16,7 @@ from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name,
 from farmd.model.interfaces import InterfaceFacts
 
 _VETH = "on veth only this mode works: with native XDP, frames to the virtual MAC would be lost"
-_VETH_DIRECTED = "veth loses what native XDP sends on unless its other end has XDP or GRO on"
+_VETH_DIRECTED = "veth loses packets that native XDP forwards, unless its other end has XDP or GRO on"
 _BOND = "a bond hands native XDP on to its members, of which the filter knows nothing"
 _ORDERED = "farm.toml says so"
 _FLAGS = {AttachMode.NATIVE: int(lib.XDP_FLAGS_DRV_MODE), AttachMode.GENERIC: int(lib.XDP_FLAGS_SKB_MODE)}

@@ -83,7 +83,7 @@ class Tap:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             os.close(self._lock)
-            raise Refused("trace", "another trace looks at this filter", "Wait for its end, or stop it") from error
+            raise Refused("trace", "another trace is running on this filter", "Wait for its end, or stop it") from error
         self._open()
 
     def read(self, timeout_ms: int) -> list[Sample]:

@@ -87,7 +87,7 @@ class ControlGroup:
             except OSError as error:
                 if time.monotonic() > deadline:
                     cause = f"its processes cannot be listed: {reason(error)}"
-                    raise KernelError(f"cgroup {self.path}", cause, "See the limits of farmd") from error
+                    raise KernelError(f"cgroup {self.path}", cause, "Check farmd's resource limits") from error
             else:
                 if time.monotonic() > deadline:
                     pids = ", ".join(map(str, left))

@@ -63,7 +63,7 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
     """
     for version in (4, 6):
         led, left = ([_led(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure))
-        talk("ways to other servers", partial(_follow, version=version, led=led, left=left, way=way))
+        talk("routes to other servers", partial(_follow, version=version, led=led, left=left, way=way))
 
 
 def _follow(route: Any, version: int, led: list[_RoutingRule], left: list[_RoutingRule], way: WayOut) -> None:

@@ -47,7 +47,7 @@ def load(folder: Path) -> HostChanges:
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         if is_lack(error):  # An empty record would be saved over the true one.
             cause = f"it cannot be read: {reason(error)}"
-            raise KernelError(str(folder / FILE), cause, "See the limits of farmd") from error
+            raise KernelError(str(folder / FILE), cause, "Check farmd's resource limits") from error
         return HostChanges()
 
 

@@ -89,7 +89,7 @@ def obstacles(config: FarmConfig) -> dict[Address, KernelError]:
         there = set(holders.get(vip, ()))
         if (astray := there - {"lo"}) and config.filters:
             name = min(astray)
-            cause = f"it is configured on {name}, so the kernel would tell this node's own MAC address for it"
+            cause = f"it is configured on {name}, so the kernel would announce this node's own MAC address for it"
             found[vip] = KernelError(f"VIP {vip}", cause, f"Remove it there: ip address flush dev {name} to {vip}")
         elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
             step = "Switch it on: sysctl net.ipv6.conf.lo.disable_ipv6=0, or remove this VIP."

@@ -130,7 +130,7 @@ def address_beside(other: Address) -> Address:
             raise Refused(f"address {other}", cause, "Give one that a server could have")
         return own.ip
     step = "Give an address of a network that this server is in: see `ip address`"
-    raise Refused(f"address {other}", "this server is in no network that it belongs to", step)
+    raise Refused(f"address {other}", "it is in none of this server's networks", step)
 
 
 def why_reserved(other: Address) -> str:

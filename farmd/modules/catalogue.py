@@ -159,7 +159,7 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; else leave --with out"
         raise BadRequest("--with", f"{name} copies no data to another server", step)
     if not wanted.service and not entry.units:
-        raise BadRequest("--service", f"{name} is for any unit, and none is named", "Add --service UNIT")
+        raise BadRequest("--service", f"{name} needs the name of a systemd unit", "Add --service UNIT")
     if is_mirror and not wanted.other:
         step = f"Add --with NODE, the server that has the other copy of {name}"
         raise BadRequest("--with", f"{name} is for two servers", step)
@@ -226,7 +226,7 @@ def _ports(
         return (*own, *chosen)
     if not chosen and entry.ports:
         chosen = entry.ports
-        notes.append(f"{unit} is open to no other server now, so its ports are a guess: {', '.join(chosen)}")
+        notes.append(f"{unit} listens on no external port now, so its ports are a guess: {', '.join(chosen)}")
     if not chosen:
         raise BadRequest("--port", f"{unit} listens on no port that others can reach", "Start it, or add --port 80/tcp")
     return chosen

@@ -98,7 +98,7 @@ def parse_credentials(text: str, path: Path) -> Mapping[str, str]:
 
 def no_answer(place: str, why: object) -> PeerError:
     """The error to raise if the store did not answer as it should."""
-    step = "See whether both servers reach it, and that its credentials are right"
+    step = "Check that both servers reach it, and that its credentials are right"
     return PeerError(f"the store {place}", f"it does not answer ({reason(why)})", step)
 
 

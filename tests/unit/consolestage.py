@@ -273,7 +273,7 @@ class Stage(Site):
         if not body["directories"]:
             raise BadRequest("mariadb", "it does not say where its data are", "Add --directory PATH")
         text = f'mode = "mirror"\nnodes = ["node3", "{body["with"]}"]\ndirectories = ["{body["directories"]}"]\n'
-        return PlanData(text=text, notes=["mariadb is open to no other server now"], starts_in_seconds=1.1)
+        return PlanData(text=text, notes=["mariadb listens on no external port now"], starts_in_seconds=1.1)
 
     async def _output(self, _: Request) -> OutputData:
         return OutputData(runs=["start_both"], run="start_both", text="line after line " * 30, end=480)

@@ -465,7 +465,7 @@ def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     *_, applied, undone = asyncio.run(api_of(keeper)._all(request))["revisions"]
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
-    with pytest.raises(Refused, match=r"nobody confirmed .* farmd has taken back .* `farmctl rollback 1`"):
+    with pytest.raises(Refused, match=r"nobody confirmed .* farmd has undone .* `farmctl rollback 1`"):
         api_of(keeper)._wanted(Body({"confirm": True}), keeper.basis())
 
 

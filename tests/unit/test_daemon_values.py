@@ -173,7 +173,7 @@ def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str
     report = farms.report(farms.view())
     found = farm_status(config, replace(report, peers=report.peers[:servers]), NOW_NS, LocalFacts(()))["problems"]
     said = [(one["text"], step in one["next_step"]) for one in found if one.get("order") == "voters"]
-    assert said == [("only node1 votes: if it fails, all servers stop serving", True)] * (servers > 1)
+    assert said == [("node1 is the only voter: if it fails, all servers stop serving", True)] * (servers > 1)
 
 
 @pytest.mark.parametrize(

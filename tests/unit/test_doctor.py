@@ -364,7 +364,7 @@ def test_a_check_that_cannot_be_made_is_a_finding() -> None:
         (nic(), "auto", "sending-on", OK, "whether the switch lets them pass is not tested"),
         (nic(kind="veth", programs=()), "native", "sending-on", WARN, "its other end has XDP or GRO"),
         (nic(kind="veth"), "auto", "sending-on", WARN, "its other end has XDP or GRO"),
-        (nic(kind="veth", programs=()), "auto", "sending-on", OK, "can send packets on"),
+        (nic(kind="veth", programs=()), "auto", "sending-on", OK, "can forward packets"),
         (nic(kind="veth", programs=()), "native", "attach-mode", OK, "native, because farm.toml says so"),
         (nic(kind="veth", programs=()), "auto", "attach-mode", OK, "generic, so forwarding works"),
         (nic(kind="ipvlan", driver=""), "auto", "sending-on", FAIL, "only from its own MAC address"),

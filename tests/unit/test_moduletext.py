@@ -106,7 +106,7 @@ def test_a_package_of_safekit_becomes_a_short_module_toml() -> None:
         "custom.queue",
         "ip.192.0.2.100",
     }
-    assert any("watch_queue is called once for each look" in one for one in lost_in_toml(package))
+    assert any("watch_queue is called once for each check" in one for one in lost_in_toml(package))
 
 
 @pytest.fixture

@@ -138,7 +138,7 @@ def test_no_voters_that_could_not_take_the_change_back(tmp_path: Path) -> None:
     assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node0", "node2"]\n') == 1
 
 
-@pytest.mark.parametrize(("count", "said"), [(1, "only node0 votes"), (2, "only node0 and node1 vote"), (3, "")])
+@pytest.mark.parametrize(("count", "said"), [(1, "node0 is the only voter"), (2, "only node0 and node1 vote"), (3, "")])
 def test_diff_and_apply_warn_of_too_few_voters_once(tmp_path: Path, count: int, said: str) -> None:
     cluster = started(tmp_path, 4)
     old, voters = proposed(cluster), [f"node{number}" for number in range(count)]

@@ -132,7 +132,7 @@ def test_a_trial_that_cannot_start_has_not_passed(
 
 def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -> None:
     stage = TrialStage(tmp_path, service="something")
-    with pytest.raises(NotFound, match="nothing says how"):
+    with pytest.raises(NotFound, match="does not know how"):
         stage.trial.begin()
     stage.keeper.standing = ModuleState.PRIM, Readiness.READY
     with pytest.raises(Refused, match="only a standby"):
