@@ -1080,10 +1080,7 @@ def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Cluster) ->
 
 
 @pytest.mark.parametrize("late", ["node1", "node2"])
-def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, late: str
-) -> None:
-    monkeypatch.setattr("farmd.mirror.datapath.beneath.library", Mock(side_effect=OSError("no openat2 in farmd")))
+def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(cluster: Cluster, late: str) -> None:
     pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
     without = cluster.files("node1")
     files = replace(without, modules={"shop/module.toml": StoredFile(MODULE.replace(b'mode = "farm"\n', pair))})

@@ -7,6 +7,8 @@ to the directory.
 A mirror of several directories has one root above them (`cext/parts.h`), and each directory is a *part*. A path then
 begins with the name of its part, and the upper half of a handle's type is the part's number. Part 0 is that root. In a
 mirror of one directory, everything is in part 0.
+
+farmd.service forbids openat2(2). So farmd itself can use `open_regular`, but not `open_below` and what builds on it.
 """
 
 from __future__ import annotations

@@ -46,14 +46,18 @@ _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old a
 
 
 def read_record(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if it is missing or damaged.
+    """The record in this file; None if it is missing or damaged."""
+    with SuppressGone(errno.EINVAL), suppress(RecordDamaged):
+        return _read(path)
+    return None
+
+
+def _read(path: Path) -> MirrorRecord | None:
+    """The record in this file; None if none was ever written. Raises OSError or RecordDamaged.
 
     Opens only a regular file: a hostile receiving process could put a link or a FIFO in the place of BEFORE.
     """
-    found = None
     with (
-        SuppressGone(errno.EINVAL),
-        suppress(RecordDamaged),
         scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
         scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
     ):
@@ -103,9 +107,8 @@ def has_generation(folder: Path) -> bool:
     if not ((folder / FILE).exists() and (folder / "record").exists()):
         return False
     with suppress(OSError, RecordDamaged):
-        # Not by `read_record`: RestrictSUIDSGID in farmd's unit forbids openat2.
-        found = decode_slots((folder / "record").read_bytes()[: 2 * SLOT_BYTES])
-        return found is not None and not found[0].is_blank
+        record = _read(folder / "record")
+        return record is not None and not record.is_blank
     return True
 
 
