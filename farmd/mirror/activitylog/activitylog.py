@@ -28,7 +28,7 @@ from farmd.model.transitions import ANY, Transitions
 _COARSE_IS_EXACT = frozenset({ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.NAME})
 """For extents of these kinds, a fine event would say no more than the coarse event does.
 
-Not so for NAMES: fine events say which of its names and small files change."""
+NAMES is not among them: fine events say which names and small files of the directory change."""
 
 
 class ExtentState(StrEnum):
@@ -119,7 +119,7 @@ class ActivityLog:
         self._number = 0
         """The number of the event that is being handled."""
         self._everything: int | None = None
-        """A checkpoint must cover this event before the log stops saying "everything". None: it does not say so."""
+        """The log says "everything" until a checkpoint covers this event number. None: the log does not say so."""
         self._fine: dict[Extent, int] = {}
         self._suspect: dict[Extent, int] = {}
         """`_fine` and `_suspect` are as in `Batch`."""
@@ -207,7 +207,7 @@ class ActivityLog:
             self._drop(extent)
 
     def mark_unsynced_data(self) -> None:
-        """Let the journal say "everything" until `received_is_synced`.
+        """Make the journal say "everything" until `received_is_synced`.
 
         This node has not synced the data that it received as secondary, so it could lose them in a power cut.
         """
@@ -371,7 +371,7 @@ class ActivityLog:
         return extent in self._hot or extent in self._suspect or extent in self._sending.suspect
 
     def _update(self, extent: Extent) -> None:
-        """Write the current mark of `extent` to the journal. Drop the extent if none of its blocks may differ."""
+        """Queue the current mark of `extent` for the journal. Drop an extent that has no coarse or fine mark left."""
         mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
         if mark.mask or mark.compare:
             if self._written.marks.get(extent) != mark:

@@ -92,7 +92,7 @@ class InodePaths:
         if path is None:
             path = self._known_to_kernel(fd, st)
         if path is None:
-            raise Unfindable(f"inode {st.st_ino} has a name that is not known")
+            raise Unfindable(f"farmd cannot find the path of inode {st.st_ino}")
         return path
 
     def _find_folder(self, handle: bytes) -> bytes | None:
@@ -104,7 +104,7 @@ class InodePaths:
                 return None
             path = self._known_to_kernel(fd, st)
             if path is None:
-                raise Unfindable(f"directory {st.st_ino} is not below the replicated one")
+                raise Unfindable(f"directory {st.st_ino} is not below the replicated directory")
             return path
 
     def _known_to_kernel(self, fd: int, st: os.stat_result) -> bytes | None:
@@ -139,7 +139,7 @@ def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool
 
 
 def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
-    """The NAME extent of each of these paths at which there is something. Raises OSError."""
+    """The NAME extents of those `paths` that exist. Raises OSError."""
     for path in paths:
         folder, name = os.path.split(path)
         with beneath.SuppressGone(*_ELSEWHERE), handles.scoped(beneath.open_below(root, folder, os.O_PATH)) as fd:
@@ -208,7 +208,7 @@ def _open_all_folders(root: int) -> None:
 
 
 def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
-    """Every path, except of directories, whose inode number is in `numbers`. Does not enter other mounts."""
+    """The paths of all non-directories whose inode number is in `numbers`. Does not enter other mounts."""
     folders = [b""]
     while folders:
         folder = folders.pop()

@@ -38,7 +38,10 @@ _HEAD = struct.Struct("<4sI16sQIIH2x")
 """Magic, CRC-32 of what follows, the mirror's identity, edition, block number, blocks in the dump, bytes of lines."""
 _CRC_END = 8
 _LINE = struct.Struct("<BBHHI")
-"""Kind (0: EverythingMark, 255: LastSeen, else ExtentKind), flags, bytes of handle, bytes of mask, extent's number."""
+"""Kind (0: EverythingMark, 255: LastSeen, else ExtentKind), flags, bytes of handle, bytes of mask, extent's number.
+
+The handle and the mask follow. A LastSeen has the file's directory and name in the place of the mask.
+"""
 _EVERYTHING, _LAST_SEEN = 0, 255
 _COMPARE, _OFF = 1, 2
 """Flags of a Mark, and of an EverythingMark."""
@@ -59,7 +62,7 @@ class BlockPosition:
     edition: int
     number: int
     dump_blocks: int
-    """How many blocks this edition's dump has. With it a reader can tell whether some are missing."""
+    """How many blocks this edition's dump has. The reader needs this count to notice an incomplete dump."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +122,7 @@ def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
 
 
 def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
-    """The edition of the half's first good block; -1 if it begins with too many bad ones."""
+    """The edition of the half's first good block; -1 if the half begins with too many bad blocks."""
     for number, data in enumerate(itertools.islice(half, _MOST_BAD_BLOCKS + 1)):
         if block := _read_block(mirror, number, data):
             return block[0].edition

@@ -20,7 +20,7 @@ HALF_BYTES = 16 << 20
 _HALF_BLOCKS = HALF_BYTES // JOURNAL_BLOCK_BYTES
 _READ_BYTES = 16 * JOURNAL_BLOCK_BYTES
 _STEP_BITS = 28
-"""An edition's number has 64 bits, so there is room for 2**35 editions."""
+"""Random bits in the step between two editions' numbers. A number has 64 bits, so at least 2**35 editions fit."""
 
 
 class JournalFile:
@@ -52,7 +52,7 @@ class JournalFile:
         return self._position.number > _HALF_BLOCKS * 3 // 4
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Begin a new edition with a dump of `bitmap`. False: it is too large, and nothing was written."""
+        """Begin a new edition with a dump of `bitmap`. False: the dump is too large, and nothing was written."""
         # The other half may hold blocks of a dump that a crash has torn. If this edition got that dump's number, a
         # reader would take those blocks for part of this edition. That number may be unreadable, so the new number
         # rises by a random step. The step is odd, because the edition must go into the other half.

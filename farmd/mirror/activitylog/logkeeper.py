@@ -140,7 +140,7 @@ class LogKeeper:
             self._log.write_to(self._file)
 
     def take(self) -> Batch:
-        """Take all differences out of the log, at one moment between two changes. Raises KernelError."""
+        """Take the batch for a round (`ActivityLog.take`), at a moment between two changes. Raises KernelError."""
         found: list[Batch] = []
 
         def take() -> None:

@@ -7,7 +7,7 @@ repeats it unchanged. Any other node, as after a restart, only reads the registe
 
 A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is neither primary
 nor being promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
-Only a forced claim begins its generation in any phase (`_granted`).
+A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_granted`).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
 
 
 def _wants_register(state: MirrorState) -> bool:
-    """Whether this node is primary or is being promoted."""
+    """Whether this node is being promoted, or is primary and has not begun to resign."""
     return state.phase in {MirrorPhase.CLAIMING, MirrorPhase.PRIMARY}
 
 
@@ -158,7 +158,8 @@ def drop_outdated_claim(state: MirrorState) -> None:
 def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> None:
     """Stop being primary at once. Operations without an answer fail; the activity log keeps what they touched.
 
-    The peer gets `message` when this node serves no more. Without a message a peer that follows is disconnected.
+    This node stops serving first, and then sends `message` to the peer. If `message` is None, this node disconnects a
+    peer that is its target or its secondary.
     """
     state.set_gate(AckGate.CLOSED)
     state.out.append(StopServing(when_idle=False))
@@ -214,7 +215,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def _go_on(state: MirrorState, now_ns: int) -> None:
-    """The primary's claim was granted. Send the new generation to the peer if that is in sync; else go on alone."""
+    """The primary's claim was granted. Send the new generation to a peer in sync. Otherwise go on alone."""
     state.step_down_at_ns = FAR_NS
     if state.peer_sync is PeerSync.SYNCED:
         send_done(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.

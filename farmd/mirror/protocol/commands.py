@@ -126,7 +126,7 @@ class MarkUnsyncedData:
 
 @dataclass(frozen=True, slots=True)
 class MarkEverything:
-    """Let the activity log say that everything may differ. Durable on return."""
+    """Make the activity log say that everything may differ. Durable on return."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -354,7 +354,10 @@ class MirrorCore:
             state.split_brain = split
 
     def _commands(self, now_ns: int) -> list[Command]:
-        """Return the collected commands. If this node's `Hello` has changed, add a command to send it."""
+        """Finish an event or a tick, and return the collected commands. StopAgent comes last.
+
+        Before that, go on with an order to resign that was waiting, and send this node's `Hello` if it has changed.
+        """
         state = self._state
         if state.phase is not MirrorPhase.STOPPED:
             resigning.resign_if_due(state, now_ns)

@@ -45,7 +45,7 @@ class PeerSaid:
 
 @dataclass(frozen=True, slots=True)
 class PeerLost:
-    """The connection ended, timed out or carried nonsense. On a primary the agent has ended the stream, too."""
+    """The connection ended, timed out or carried an invalid message. A primary's agent has ended the stream, too."""
 
     session: int
 
@@ -166,14 +166,14 @@ class DiskSpace:
 
 @dataclass(frozen=True, slots=True)
 class PeerSlow:
-    """The peer is alive, but applications have long waited for its disk."""
+    """The peer is alive, but applications have been waiting for its disk for a long time."""
 
     cause: str
 
 
 @dataclass(frozen=True, slots=True)
 class PeerUnwritable:
-    """The peer says that its file system takes no changes, or that it takes them again."""
+    """The peer says that it cannot write to its file system (`is_so`), or that it can write again."""
 
     is_so: bool
 

@@ -102,7 +102,7 @@ def newer(mine: Generation | None, theirs: Generation | None) -> str:
 
 
 def knows(history: History, generation: Generation) -> bool:
-    """Whether `generation` is one of `history`."""
+    """Whether `history` contains `generation`."""
     return any(entry.generation == generation for entry in history)
 
 

@@ -19,7 +19,7 @@ class HandshakeResult(StrEnum):
     WAIT = "wait"
     """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
-    """This node is primary, but the peer has a later state of its copy: it took over, or this node was restored.
+    """This node is primary, but the peer's copy is newer: the peer took over, or this node was restored.
 
     If this node acknowledges writes alone, the result is SPLIT_BRAIN instead.
     """
@@ -56,7 +56,8 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
     if not mine.consistent and not theirs.consistent:
         return Relation.EQUAL
     standing = relation(mine.generation, mine.history, theirs.generation, theirs.history)
-    # A restored node that has begun a generation since has writes of its own, and lacks some of the other's.
+    # A restored node lacks writes that its peer has. If the node has begun a generation after it was restored, it may
+    # also have writes that the peer lacks: split brain.
     if mine.is_restored(theirs):
         return Relation.BEHIND if standing in {Relation.EQUAL, Relation.BEHIND} else Relation.DIVERGED
     if theirs.is_restored(mine):

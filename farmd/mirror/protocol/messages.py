@@ -31,7 +31,7 @@ class Plan(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a node is and which copy it has. Sent on every new connection, and whenever something in it changes."""
+    """A node's role and the state of its copy. The node sends it on each new connection, and when a field changes."""
 
     mirror: bytes
     node: NodeId
@@ -47,14 +47,14 @@ class Hello:
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
     tally: int | None = None
-    """See `tally`. None: the node runs a release from before commit 78e2d287, which keeps no tally."""
+    """See the module `tally`. None: the node runs a release from before commit 78e2d287, which keeps no tally."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
     """Programs may have changed the node's copy without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
-        """Whether this node's tally is far behind that of `other`: it was restored from a snapshot, or it is new."""
+        """Whether the sender is new or was restored from a snapshot: its tally is far behind the tally in `other`."""
         return self.tally is not None and other.tally is not None and self.tally + RESTORED_GAP <= other.tally
 
 
@@ -119,7 +119,7 @@ def encode(message: MirrorMessage) -> dict[str, object]:
 
 
 def decode(said: Any) -> MirrorMessage:
-    """Read a peer's message from its JSON. Raises ValueError, with the cause, for what no `encode` would write."""
+    """Read a peer's message from its JSON. Ignores unknown fields. Raises ValueError if the message is invalid."""
     try:
         fields = dict(said)
         kind = _TYPES[fields.pop("type")]

@@ -30,7 +30,8 @@ class Promote:
 
     accept: Accept = Accept.NOTHING
     has_snapshot: bool = False
-    """This copy is half-synced, but has a snapshot from before the resync. `Accept.STALE` restores that first."""
+    """This copy is half-synced, but has a snapshot from before the resync. With `Accept.STALE` the agent
+    restores the copy from the snapshot first."""
     differs: bool = False
     """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
 
@@ -54,7 +55,8 @@ class ResyncOrder:
     by_person: bool = True
     """True: a person has ordered it, and so vouches for the primary's copy, even after its disk has failed.
 
-    False: the agent has ordered it after an interrupted repair. That does not overrule `why_no_resync`.
+    False: the agent has ordered it after an interrupted repair. Such an order does not overrule
+    `source.why_no_resync`.
     """
 
 

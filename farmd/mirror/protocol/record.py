@@ -112,7 +112,7 @@ def decode_slots(data: bytes) -> tuple[MirrorRecord, int] | None:
         if any(slot):
             try:
                 found.append(_decode(slot))
-            except (ValueError, IndexError, struct.error) as error:  # the last two: nonsense with a right checksum
+            except (ValueError, IndexError, struct.error) as error:  # the last two: valid checksum, invalid body
                 causes.append(str(error))
     if not found and causes:
         raise RecordDamaged("; ".join(causes))
@@ -128,7 +128,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         raise ValueError("the slot is cut short")
     magic, version, length, counter, mirror, node, flags = _HEAD.unpack_from(slot)
     if magic != _MAGIC:
-        raise ValueError("the slot is not one of a mirror")
+        raise ValueError("the slot does not hold a mirror's record")
     end = _HEAD.size + length
     if end + _CRC.size > len(slot) or zlib.crc32(slot[:end]) != _CRC.unpack_from(slot, end)[0]:
         raise ValueError("the slot's checksum is wrong")

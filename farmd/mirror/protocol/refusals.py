@@ -71,7 +71,7 @@ def restored(state: MirrorState) -> Refused:
         )
     return Refused(
         "promote",
-        f"this copy was restored to an earlier moment. What {peer} has got since then would be lost",
+        f"this copy was restored to an earlier moment. What {peer} has stored since then would be lost",
         f"{step}. {back}",
         Accept.STALE.word,
     )

@@ -29,7 +29,7 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 
 
 def on_order(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
-    """Begin to resign, or refuse that."""
+    """Begin to carry out an order to demote, swap or stop, or refuse the order."""
     if order.force and state.disk_hangs and (waiting := state.resign_order) is not None and waiting is not order:
         doing = "stepping down without waiting for its disk: a later order had --force"
         state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
@@ -126,7 +126,7 @@ def _leave_hanging_disk(state: MirrorState, now_ns: int) -> None:
 
 
 def resign_if_due(state: MirrorState, now_ns: int) -> None:
-    """Go on with an order to resign that waited for an answer. Called after each event."""
+    """Retry an order to resign that waits for the peer, the arbiter or the disk. Called after each event and tick."""
     if state.resign_order is not None and state.phase is not MirrorPhase.RESIGNING:
         on_order(state, now_ns, state.resign_order)
 

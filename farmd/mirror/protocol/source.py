@@ -99,7 +99,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False
     if theirs.tally is not None and theirs.tally > record.tally:
-        # The tallies rise only when they are equal, and the target never lowers its own. So this node takes the peer's.
+        # The primary raises its tally only when both tallies are equal, and a target does not take a lower tally. So
+        # this node takes the peer's tally.
         state.persist(tally=theirs.tally)
     plan = Plan.LOG if by_log else Plan.COMPARE
     state.peer_sync = PeerSync.ASKED

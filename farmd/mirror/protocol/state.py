@@ -58,18 +58,18 @@ class MirrorPhase(StrEnum):
     """The role of a node."""
 
     STARTING = "starting"
-    """It reads its activity log, and says nothing to the peer yet."""
+    """The node reads its activity log, and sends nothing to the peer yet."""
     WAITING = "waiting"
-    """It is not primary, and follows no primary."""
+    """The node is not primary, and follows no primary."""
     CLAIMING = "claiming"
     """The node is being promoted, and the arbiter has not answered its claim yet."""
     PRIMARY = "primary"
     RESIGNING = "resigning"
     """The node is still primary, but waits for applications to leave and makes its data durable."""
     TARGET = "target"
-    """A resync overwrites its copy, which is not to be trusted until the end."""
+    """A resync overwrites the node's copy. The copy does not count as consistent until the resync has ended."""
     SECONDARY = "secondary"
-    """Its copy is in sync, and it may be promoted."""
+    """The node's copy is in sync, so the node may be promoted."""
     STOPPED = "stopped"
 
 
@@ -162,14 +162,14 @@ class MirrorState:
     disk_hangs: bool = False
     """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
     is_peer_unwritable: bool = False
-    """The peer has last said that its file system takes no changes. Then a primary does not hand over by itself."""
+    """The peer last said that it cannot write to its file system. A primary then does not hand over by itself."""
     is_touched: bool = False
     """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
     """This node knows of no writes that it has missed.
 
-    True once it has become primary, or has had the same generation as the peer, since its start. False again when it
-    hears that the peer goes on without it.
+    False when the agent starts. True once this node becomes primary, or has the same generation as the peer. False
+    again when this node learns that the peer has gone on without it.
     """
     is_resync_forced: bool = False
     """The next resync begins even if `source.why_no_resync` gives a reason against it, and compares everything.
@@ -323,11 +323,11 @@ class MirrorState:
         self.out.append(PublishEvent(kind, text, data))
 
     def done(self, order: Order) -> None:
-        """The order is carried out."""
+        """Tell the agent that the order was carried out."""
         self.out.append(OrderDone(order))
 
     def refuse(self, order: Order, error: FarmError) -> None:
-        """The order is refused."""
+        """Tell the agent that the order is refused."""
         if self.resign_order is order:
             self.resign_order = None
         self.out.append(OrderRefused(order, error))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node's core shows of itself. `farmd.mirror.node.status` adds counters, such as lag and progress."""
+"""The status of a node's core. `farmd.mirror.node.status` adds counters, such as lag and progress."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ runs from left to right:
 Each node writes its record first, and then tells the peer in its `Hello`. So after any crash the tallies differ by one
 at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
 
-*Snapshot* means here one of the whole server with its record, such as a virtual machine's. The agent's own snapshot of
-the copy (`farmd.mirror.node.snapshot`) is something else.
+Here a *snapshot* covers the whole server, including its record, as the snapshot of a virtual machine does. The agent's
+own snapshot of the copy (`farmd.mirror.node.snapshot`) is something else.
 """
 
 from __future__ import annotations

@@ -72,7 +72,10 @@ def on_flushed(state: MirrorState) -> None:
 
 
 def on_lost(state: MirrorState) -> None:
-    """The primary is lost. A secondary may still be promoted, a target may not."""
+    """Stop following the primary: the connection is lost, or this copy can no longer be trusted.
+
+    The record does not change here. So a secondary whose copy is still consistent may be promoted; a target may not.
+    """
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         state.phase, state.done_to_confirm = MirrorPhase.WAITING, None
         state.out.append(StopReceiving())
@@ -90,7 +93,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 
 
 def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
-    """This copy is consistent: a resync had not changed it yet, or the agent took it back from its snapshot.
+    """This copy is consistent: a resync had not changed it yet, or the agent restored it from its snapshot.
 
     The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
     that comes from the snapshot, so the next resync of such a copy compares everything.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads and sets mode, owner, modification time and extended attributes (with them ACLs) of a file.
+"""Reads and sets mode, owner, modification time and extended attributes (including ACLs) of a file.
 
 The file's descriptor may be opened with O_PATH. C code sets the attributes (`cext/metadata.h`); the data path and the
 checksum engine use the same code.

@@ -60,13 +60,15 @@ class DifferenceKind(IntEnum):
 
 
 PHASES = ("greeting", "comparing directories", "contents", "making durable", "done")
+"""The names of `enum checksum_phase` in `api.h`. `PassProgress.phase` is an index into them."""
+_PHASE_CONTENTS = PHASES.index("contents")
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
     """The options of one end. The source ignores `mode`, `reads`, `resume` and `probe_bytes`: the target decides.
 
-    But `checksum_pass.ChecksumPass` needs `mode` at both ends: it chooses `memo` and `from_disk` by it.
+    But `checksum_pass.ChecksumPass` needs `mode` at both ends, to choose `memo` and `from_disk`.
 
     - `memo`: a file outside of the tree. The source notes there what it scanned, the target what it found or made
       equal. None: nothing is noted.
@@ -137,7 +139,7 @@ class PassProgress:
     @property
     def share(self) -> float:
         """The target's progress in the phase "contents", 0 to 1, estimated from the directories listed so far."""
-        if self.phase < 2 or not self.dirs_listed:
+        if self.phase < _PHASE_CONTENTS or not self.dirs_listed:
             return 0.0
         if not self.bytes_to_compare:
             return min(1.0, self.dirs_done / self.dirs_differing)
@@ -194,7 +196,7 @@ class ChecksumRun:
         return PassProgress(**{field.name: int(getattr(self._progress, field.name)) for field in fields(PassProgress)})
 
     def stop(self) -> None:
-        """Let the run end soon with a FarmError."""
+        """Make the run end soon with a FarmError."""
         self._progress.stop = 1
 
     def limit(self, rate_bytes_s: int, read_bytes_s: int = 0) -> None:

@@ -20,7 +20,7 @@ MAX_FINDING_BYTES = 2 << 20
 _PART_BYTES = 64 * 1024
 """Bytes of paths in one message."""
 _BESIDE_PATH_BYTES = 16
-"""What an item takes in a message beside its path."""
+"""How many bytes `in_parts` counts for each item in addition to its path."""
 _Item = TypeVar("_Item")
 
 
@@ -28,7 +28,7 @@ class ChecksumPass(ChecksumRun):
     """One end of one pass over a connection to the peer. Call `run` once."""
 
     def __init__(self, options: Options) -> None:
-        """With VERIFY or `only`, contents are always read from the disk, past the page cache."""
+        """With VERIFY or `only`, contents are always read from the disk, not from the page cache."""
         only, from_disk = options.only is not None, options.from_disk
         copies_all = options.mode is PassMode.COPY and not only
         super().__init__(

@@ -37,7 +37,7 @@ WRITE_LESS = (
     "let programs write less for a while. For a mirror without a module you can also raise freeze_s in the primary's "
     "mirror.toml; that counts after `stop`, `start` and `promote` there"
 )
-"""What helps if work takes too long while changes are frozen."""
+"""The next step for the administrator if changes would have to stay frozen for longer than `freeze_s`."""
 
 
 class Op(IntEnum):
@@ -70,7 +70,7 @@ class Op(IntEnum):
     END = 11
     """The contents are complete: set the file's attributes now."""
     META = 12
-    """Attributes of a directory. Sent last, because changes in the directory move its time."""
+    """Attributes of a directory. Sent last, because making or removing a name changes the directory's mtime."""
     CONFIRM = 13
     """Answer with the paths at which an expected file was missing, and whether there are `more` than those.
 
@@ -88,7 +88,10 @@ class Op(IntEnum):
 
 
 class LogWrong(FarmError):
-    """An activity log does not name all differences. Only a comparison of everything helps."""
+    """A resync from the log cannot make the copies equal, so everything must be compared.
+
+    Either an activity log does not name all differences, or the resync cannot find, read or send what the log names.
+    """
 
 
 class FrameSocket:
@@ -202,7 +205,10 @@ class FieldsOf:
 
 
 def path_from(text: Any, *, root: bool = False) -> bytes:
-    """A path from the peer. Raises ValueError, TypeError if it leads out of the directory. `root`: it may be empty."""
+    """Decode a path from the peer. `root`: allow the empty path, which means the replicated directory itself.
+
+    Raises ValueError or TypeError if the path is malformed, or could lead out of that directory.
+    """
     path = bytes.fromhex(text)
     if path == b"" and root:
         return path

@@ -92,7 +92,7 @@ class LogResync:
             if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
                 raise LogWrong(
                     "the activity log",
-                    "folders are nested too deeply for a resync from this log",
+                    "directories are nested too deeply for a resync from this log",
                     "Everything is compared",
                 ) from error
             # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
@@ -244,7 +244,7 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
                     if found.st.st_nlink > 1 and stat.S_ISREG(found.st.st_mode):
                         linked.add(extent.handle)
                 elif not stat.S_ISREG(found.st.st_mode):
-                    # Of a directory only the attributes may differ. In `paths`, it would be sent with all below it.
+                    # This mark covers only attributes. A directory in `paths` would be sent with everything below it.
                     (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
                 else:
                     ranges = files.setdefault(found.path, [])
@@ -275,5 +275,5 @@ def _paths(hexes: list[str]) -> set[bytes]:
 
 def _range(offset: int, length: int) -> Range:
     if not (0 <= offset < 1 << 62 and 0 <= length <= EXTENT_BYTES):
-        raise ValueError("a range that no extent has")
+        raise ValueError("an extent's offset or length is out of range")
     return int(offset), int(length)

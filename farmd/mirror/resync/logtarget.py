@@ -198,7 +198,7 @@ class LogResyncTarget:
         wanted = [(offset, -(-length // BLOCK_BYTES)) for offset, length in meta["r"]]
         counts = [count for _, count in wanted]
         if min(counts, default=0) < 0 or sum(counts) > _MOST_DIGESTS:
-            raise ValueError("more digests than an answer carries")
+            raise ValueError("the primary asked for an invalid number of digests")
         if (fd := self._open(meta)) is None:
             self._answer({"missing": True})
             return
@@ -230,7 +230,7 @@ class LogResyncTarget:
             return
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
-            raise ValueError("a range that no file has")
+            raise ValueError("a hole's offset or length is out of range")
         with beneath.SuppressGone(errno.ENXIO):  # ENXIO: no data from `offset` on, so keep preallocated space
             if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
                 self._begin_change()
@@ -284,6 +284,7 @@ class LogResyncTarget:
         self._link.flush()
 
     def _parent(self, path: bytes) -> int:
+        """A descriptor of the directory that contains `path`. It is cached, so the caller must not close it."""
         folder = os.path.dirname(path)
         if self._folder is None or self._folder[0] != folder:
             fd = beneath.open_below(self._root, folder, _DIRECTORY)
@@ -304,7 +305,7 @@ class LogResyncTarget:
         return None
 
     def _make_way(self, path: bytes) -> None:
-        """The caller is about to make something at `path`."""
+        """Remove whatever is at `path`, so that the caller can make a file or directory there."""
         self._begin_change()
         self._clear(path)
 

@@ -124,7 +124,7 @@ class Controller:
             rate, why = self.rate_bytes_s * fall, f"writes take {times:.1f} times as long as without this work"
             changes, syncs, to_ignore = replace(changes, now_ns=None), replace(syncs, now_ns=None), IGNORED_SAMPLES
         else:
-            # Each hiccup of a disk lowers the rate. Rising by tenths, it would need five seconds to recover from one.
+            # Each short stall of a disk lowers the rate. With RISE alone, the rate would need five seconds to recover.
             rise = RISE_FAR_BELOW if times - 1 < FAR_BELOW * (self.pace.slowdown - 1) else RISE
             rate, why = self.rate_bytes_s * rise, "writes are hardly slower than without this work"
         rate = _within(self.pace, rate)
@@ -152,7 +152,7 @@ class RateLimiter:
     burst_s: float = 0.1
 
     def filled(self, now_ns: int, rate_bytes_s: float) -> RateLimiter:
-        """Time has passed."""
+        """Add the bytes that the rate has allowed since `at_ns`."""
         earned = rate_bytes_s * max(now_ns - self.at_ns, 0) / 1e9
         return replace(self, at_ns=now_ns, allowed_bytes=min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s))
 

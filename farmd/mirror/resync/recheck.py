@@ -16,7 +16,8 @@ _WHOLE = frozenset({DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.
 def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:
     """The paths to compare again, for `Options.only` on both nodes. `root_fd` is the source's directory.
 
-    A path that ends in a slash means all below it, too. One that ends in `/.` means the attributes of that directory.
+    A path that ends in a slash includes everything below it. A path that ends in `/.` means the attributes of that
+    directory.
     """
     paths = set[bytes]()
     for one in findings:
@@ -29,7 +30,10 @@ def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[byte
 
 
 def is_unchanged_since(root_fd: int, path: bytes, since_ns: int) -> bool:
-    """Whether the source's inode at `path` last changed before `since_ns`. For a missing name its directory counts."""
+    """Whether the source's inode at `path` last changed before `since_ns`.
+
+    If `path` does not exist, check the nearest directory above it that exists.
+    """
     while True:
         try:
             return os.stat(path or b".", dir_fd=root_fd, follow_symlinks=False).st_ctime_ns < since_ns

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One round of a resync from the log: sends the target a *batch*, which is what the log names at one moment.
 
-Names are sent first (a directory before what is in it), then files with several names, then contents, and at last the
+Names are sent first (a directory before what is in it), then files with several names, then contents, and finally the
 attributes of directories. Excluded paths are left out.
 
 A file may have several names (hard links). To make one of its paths equal, a round needs all its names. The log knows
@@ -201,7 +201,7 @@ class RoundSender:
     def _send_suspect_folder(self, path: bytes) -> None:
         """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
 
-        Of a large file with one name only the size is compared; one with several names is compared in full.
+        If a large file has one name, the nodes compare only its size. If it has several, they compare its contents.
         A large file that the target lacks, or has in another size, is left to the next round. Before that round, the
         primary marks the file's path in its activity log.
         """

@@ -79,13 +79,13 @@ class ResyncProgress(Protocol):
         """So little is left that the last round can follow."""
 
     def was_quick(self) -> bool:
-        """The round before took so little time that the last round can follow."""
+        """The previous round took so little time that the last round can follow."""
 
     def sent_much(self) -> bool:
-        """The round before sent so much that another resync should not have to send it again."""
+        """The previous round sent so much that another resync should not have to send it again."""
 
     def is_complete(self) -> bool:
-        """The round before has left nothing for another one."""
+        """The previous round has left nothing for the next round."""
 
 
 def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
