@@ -47,16 +47,26 @@ class AddressWatch:
             await asyncio.sleep(_LOOK_S)
 
     async def _look(self) -> None:
+        agent = self._agent
+        with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
+            await self._follow_addresses()
+        agent.failover.tell()
+        if agent.peer.control is not None or self._is_alone():
+            await self._read_if_due()
+
+    def _is_alone(self) -> bool:
+        return self._agent.peer.control is None and self._agent.core.status().gate is AckGate.ALONE
+
+    async def _follow_addresses(self) -> None:
         agent, new = self._agent, await asyncio.to_thread(load, self._folder)
         if new.listen != agent.config.listen:
             with contextlib.suppress(OSError):  # The server may not have the address yet.
                 await agent.peer.move(new.listen)
         agent.config = agent.peer.config = replace(agent.config, listen=agent.peer.config.listen, peer=new.peer)
-        now, control, wanted = agent.core.status(), agent.peer.control, new.arbiter
+        now, wanted = agent.core.status(), new.arbiter
         # A primary that went on alone may also change its arbiter: the old register denies each claim of the peer.
-        is_alone = control is None and now.gate is AckGate.ALONE
         may_change = now.phase in _NOT_PRIMARY or (
-            (is_alone or agent.failover.peer_arbiter == wanted) and now.record.claim is None
+            (self._is_alone() or agent.failover.peer_arbiter == wanted) and now.record.claim is None
         )
         if wanted != agent.config.arbiter and may_change:
             changed = replace(agent.config, arbiter=wanted)
@@ -64,7 +74,7 @@ class AddressWatch:
                 agent.arbiter = arbiters.make(changed, agent.folder, agent.files.keys)
             except (OSError, FarmError) as error:
                 agent.trouble = f"{_STILL_OLD}: {reason_and_file(error)}"
-                raise
+                return
             # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
@@ -73,18 +83,15 @@ class AddressWatch:
             if now.record.consistent:
                 agent.arbiter.follow(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")
-        agent.failover.tell()
-        if control is not None or is_alone:
-            await self._read_if_due(is_alone=is_alone)
 
-    async def _read_if_due(self, *, is_alone: bool) -> None:
+    async def _read_if_due(self) -> None:
         agent = self._agent
         if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
             return
         # If the register lacks this node's generation, a primary's core counts the register as lost and claims it
         # again. That is safe only if the peer asks the same arbiter, or this node is alone. In other cases the core
         # does not get the reading.
-        is_shared = is_alone or agent.failover.peer_arbiter == agent.config.arbiter
+        is_shared = self._is_alone() or agent.failover.peer_arbiter == agent.config.arbiter
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:
             return
