@@ -141,10 +141,12 @@ def test_a_restore_follows_no_link_that_comes_while_it_copies(top: Path) -> None
     assert os.listdir(top / "etc/main") == ["shadow"]
 
 
-def test_a_folder_of_roots_that_got_the_snapshots_name_is_not_removed(top: Path) -> None:
+@pytest.mark.parametrize("name", ["shadow", "files"])
+def test_a_folder_of_roots_that_got_the_snapshots_name_is_not_removed(top: Path, name: str) -> None:
+    (top / "etc/main/shadow").rename(top / "etc/main" / name)
     (top / "etc/main").rename(top / "15/.main.farmd-snapshot")
     asyncio.run(make(snapshot_of(top)))
-    assert (top / "15/.main.farmd-snapshot/shadow").read_text() == "secret"
+    assert (top / "15/.main.farmd-snapshot" / name).read_text() == "secret"
 
 
 def test_no_snapshot_is_removed_through_a_link(top: Path) -> None:

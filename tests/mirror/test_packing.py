@@ -118,6 +118,22 @@ def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path)
     assert sorted(os.listdir(backing)) == [IMAGE_FILE, "newer"]
 
 
+@pytest.mark.parametrize("owner", [0, 108])
+def test_no_file_comes_out_of_the_image_into_one_that_a_user_has_open(disk: Disk, files: Path, owner: int) -> None:
+    (files / "lost+found").mkdir()
+    (files / "lost+found/key").touch()
+    os.chown(files / "lost+found", owner, owner)
+    backing, folder = place(disk, files)
+    with (backing / "lost+found/key").open() as held:
+        pack(backing, SIZE, folder)
+        assert (backing / "lost+found").exists() == (owner == 0)
+        with (backing / IMAGE_FILE).open("r+b") as image, packing._opened(image.fileno()) as inside:
+            (inside / "lost+found/key").write_text("secret")
+        unpack(backing, folder)
+        assert held.read() == ""
+    assert (backing / "lost+found/key").read_text() == "secret"
+
+
 def test_without_room_nothing_changes(disk: Disk, files: Path) -> None:
     (files / "large").write_bytes(os.urandom(SIZE))
     backing, folder = place(disk, files)

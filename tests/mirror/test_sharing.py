@@ -130,7 +130,7 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
         cut_a_resync(nodes)
         mixture = {path.name: path.read_bytes() for path in two.data.iterdir()}
 
-        run("sh", "-c", harm, two.home / ".data.farmd-snapshot/files")
+        run("sh", "-c", harm, two.home / ".data.farmd-snapshot/farmd-files")
 
         status = two.wait("without a snapshot", lambda status: not status["has_snapshot"], 10)
         assert "is kept" not in status["why"]

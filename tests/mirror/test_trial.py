@@ -117,7 +117,7 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
         process = want(nodes.two, "#!/bin/sh\nexec sleep 600\n")
         place = nodes.two.home / ".data.farmd-trial"
         end = time.monotonic() + DEADLINE_S
-        while not (place / "clone/a").exists():
+        while not (place / "farmd-clone/a").exists():
             assert time.monotonic() < end
             time.sleep(0.01)
         process.send_signal(signal.SIGKILL)
@@ -138,9 +138,9 @@ def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_r
     "attack",
     [
         "cd .data.farmd-trial && ln -sfn $HOME/roots/file $(find . -name file)",
-        "mv .data.farmd-trial away; mkdir -p .data.farmd-trial/clone; cd .data.farmd-trial;"
-        "ln -s $HOME/roots/file .; ln -s $HOME/roots/file clone",
-        "mv .data.farmd-trial away; mkdir .data.farmd-trial; ln -s $HOME/roots .data.farmd-trial/clone",
+        "mv .data.farmd-trial away; mkdir -p .data.farmd-trial/farmd-clone; cd .data.farmd-trial;"
+        "ln -s $HOME/roots/file .; ln -s $HOME/roots/file farmd-clone",
+        "mv .data.farmd-trial away; mkdir .data.farmd-trial; ln -s $HOME/roots .data.farmd-trial/farmd-clone",
         "mv data away; ln -s $HOME/roots data",
     ],
     ids=["a file", "the folder", "the clone", "the directory"],

@@ -309,8 +309,8 @@ def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
 @pytest.mark.parametrize("is_complete", [False, True])
 def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is_complete: bool) -> None:
     kept = tmp_path / ".data.farmd-snapshot"
-    (kept / "files").mkdir(parents=True)
-    (kept / "files/file").write_text("old")
+    (kept / "farmd-files").mkdir(parents=True)
+    (kept / "farmd-files/file").write_text("old")
     if is_complete:
         (tmp_path / "snapshot").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
 
@@ -520,6 +520,18 @@ def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> 
     asyncio.run(story())
 
 
+def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_path: Path) -> None:
+    async def story() -> None:
+        (tmp_path / "mirror.toml").write_text("arbiter =")
+        agent, arbiter = _agent(tmp_path), AsyncMock()
+        arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
+        agent.arbiter, agent.peer.control = cast(Arbiter, arbiter), _Connection()
+        await AddressWatch(agent, tmp_path)._look()
+        arbiter.read.assert_called_once()
+
+    asyncio.run(story())
+
+
 def test_the_owner_hears_that_a_child_is_gone_before_an_order_to_it_fails() -> None:
     """Otherwise: 1. `promote` finds the data path dead. 2. The core still is primary, and answers "done"."""
 
@@ -565,8 +577,7 @@ def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
         watch = AddressWatch(agent, tmp_path)
         with monkeypatch.context() as broken:
             broken.setattr("farmd.mirror.node.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", "")))
-            with pytest.raises(Refused):
-                await watch._look()
+            await watch._look()
         assert (agent.config.arbiter, "still asks its old arbiter" in agent.trouble) == ("file:/old", True)
         await watch._look()
         assert (agent.config.arbiter, agent.trouble) == ("file:/new", "")

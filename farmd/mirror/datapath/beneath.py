@@ -165,6 +165,7 @@ def remove_private(path: Path, inside: str) -> None:
     """Remove a `links.private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
 
     Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
+    So `inside` must be a name that only farmd uses.
     """
     with SuppressGone(), scoped(open_folder(path.parent)) as above:
         if _unlinked(above, name := os.fsencode(path.name)):

@@ -108,8 +108,8 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete the files beside the image, except lost+found. Without a marker file, raise Refused if there are any."""
-    others = sorted(path for path in backing.iterdir() if path.name not in (IMAGE_FILE, _LOST))
+    """Delete the files beside the image, but not fsck's folder. Without a marker file, Refused if there are any."""
+    others = sorted(path for path in backing.iterdir() if path.name != IMAGE_FILE and not _is_fsck_folder(path))
     if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"
         step = (
@@ -122,6 +122,11 @@ def _remove_copies(backing: Path, folder: Path) -> None:
     for path in others:
         remove_tree(path)
     sync_folder(backing)
+
+
+def _is_fsck_folder(path: Path) -> bool:
+    """Whether `path` is a lost+found of root, and not something that another user has named so."""
+    return path.name == _LOST and path.lstat().st_uid == 0
 
 
 def _check_room(source: Path, target: Path) -> None:
@@ -152,7 +157,8 @@ def _copy(source: Path, target: Path) -> None:
     # Open the target before the copying: syncfs reports the failed writes since its descriptor was opened.
     with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
         # With --archive alone, cp says nothing if it cannot copy an attribute.
-        _run("cp", "--archive", "--preserve=xattr", f"{source}/.", f"{target}/")
+        # cp must not write into a file that exists in lost+found: a user may have it open, or it may be a FIFO.
+        _run("cp", "--archive", "--preserve=xattr", "--remove-destination", f"{source}/.", f"{target}/")
         libc.call("syncfs", fd)
 
 

@@ -46,7 +46,7 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
-_FILES = "files"
+_FILES = "farmd-files"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, the primary tries
 the resync again meanwhile."""

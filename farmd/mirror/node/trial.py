@@ -38,7 +38,7 @@ from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import Place, Sandbox
 
-_CLONE, _INSIDE = "trial", "clone"
+_CLONE, _INSIDE = "trial", "farmd-clone"
 _MOST_CHARACTERS = 300
 """The result has at most this many characters of the application's last line."""
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
