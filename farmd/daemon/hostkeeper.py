@@ -22,6 +22,7 @@ from farmd.base.waiting import readable, to_next
 from farmd.config.farmconfig import Delivery, FarmConfig
 from farmd.daemon.health import named
 from farmd.daemon.hindered import START
+from farmd.daemon.markprobes import MarkProbes
 from farmd.daemon.part import Part, PartStatus, TellEvent
 from farmd.daemon.rivals import Offenders, Rivals
 from farmd.daemon.supervisor import EngineSupervisor
@@ -90,6 +91,7 @@ class HostKeeper(Part):
         self._ears: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
         self._is_deaf = False
+        self._probes = MarkProbes(config, hash_key)
         self._reach = None
         if config.spare_mac is not None:
             self._reach = Reach(config.virtual_mac, config.spare_mac, hash_key, self._config.virtual_mac)
@@ -156,6 +158,7 @@ class HostKeeper(Part):
             *head, last = self._usual_mac
             another = bytes((*head, last ^ 2)).hex(":")
             found.append((_DEAF, _HEAR_AGAIN.format(another)))
+        found += self._probes.problems()
         problems = [ProblemData(severity="error", text=text, next_step=step) for text, step in found]
         return PartStatus(services, problems + [_in_bridge(*one) for one in self._bridges])
 
@@ -229,6 +232,7 @@ class HostKeeper(Part):
 
     async def _look(self) -> None:
         await self._stay_reachable()
+        self._probes.look()
         for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
             self._impostors.see(who)
             if self._told_impostors.see(who):
@@ -346,6 +350,8 @@ class HostKeeper(Part):
             return
         self._groups = solicited.join(config.vips, [self._facts[name] for name in names])
         self._rivals.listen(names, self._facts.values())
+        if config.delivery is Delivery.DIRECTED:
+            self._probes.listen(self._facts[name] for name in names)
         if config.delivery is Delivery.FLOOD:
             self._ears = [impostor.listen(name, self._usual_mac) for name in names]
         if self._reach is not None and config.spare_mac is not None:
@@ -359,6 +365,7 @@ class HostKeeper(Part):
                 one.close()
         self._groups, self._ears = None, []
         self._rivals.close()
+        self._probes.close()
         if self._reach is not None:
             self._reach.close()
 

@@ -29,8 +29,8 @@ from farmd.host.packetfilter import LOAD_HALF, LOAD_WORD, Instruction, accept_if
 
 _RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
 """Which run of farmd sent the frame, its number in that run, and the seal on all that."""
-_FRAME_BYTES = 60
-_LOSS_BYTES = _FRAME_BYTES - _SEAL.stop
+FRAME_BYTES = 60
+_LOSS_BYTES = FRAME_BYTES - _SEAL.stop
 """The rest is a second seal if the sender has lost the usual address, else zeros."""
 _AT_ONCE = 4096
 """Frames read in one round at most: some 20 ms of work."""
@@ -195,7 +195,7 @@ class Reach:
         found, strange = set(), 0
         with suppress(OSError):  # Nothing more is there, or the interface is gone.
             for _ in range(_AT_ONCE):
-                if (heard := self._seals.open(wire.recv(_FRAME_BYTES))) is not None:
+                if (heard := self._seals.open(wire.recv(FRAME_BYTES))) is not None:
                     found.add(heard)
                 else:
                     strange += 1
@@ -250,7 +250,7 @@ class Seals:
         if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:
             return None
         self._newest[heard, frame[_RUN]] = number
-        has_lost = frame[_SEAL.stop : _FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
+        has_lost = frame[_SEAL.stop : FRAME_BYTES] == self._loss(frame[: _NUMBER.stop])
         (self.losers.add if has_lost else self.losers.discard)(heard[1])
         return heard
 

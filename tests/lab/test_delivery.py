@@ -221,3 +221,21 @@ def test_the_switch_floods_no_unknown_unicast(directed: Farm) -> None:
     plan = directed.lab.plan
     shown = netns.tool(netns.enter(plan.switch, ["bridge", "-d", "link"]), subject=plan.switch)
     assert shown.count(" flood off ") == len(plan.hosts), shown
+
+
+def test_status_names_the_node_whose_marked_frames_the_switch_drops(directed: Farm) -> None:
+    def errors(node: str) -> list[str]:
+        return [one["text"] for one in directed.status(node)["problems"] if one["severity"] == "error"]
+
+    plan, view = directed.lab.plan, directed.status("node1")["view"]
+    link = plan.host("node2").links[0]
+    rule = f'iifname "{link.port}" ether saddr != {link.mac_text} drop'
+    netns.nft(plan.switch, f"table bridge strict {{\nchain c {{\ntype filter hook forward priority 0; {rule}\n}}\n}}\n")
+    directed.wait("both peers notice it", lambda: all(map(errors, ("node1", "node3"))), seconds=30)
+    for node in ("node1", "node3"):
+        (text,) = errors(node)
+        assert text.startswith(f"frames sent on by node2 do not reach {node} on eth0")
+    assert errors("node2") == []
+    assert directed.status("node1")["view"] == view
+    netns.nft(plan.switch, "delete table bridge strict\n")
+    directed.wait("the error is gone", lambda: not any(map(errors, NODES)))
