@@ -103,21 +103,21 @@ static int go_up(int root, char path[PATH_BYTES])
 	return fd < 0 || (unlinkat(fd, slash + 1, AT_REMOVEDIR) && errno != ENOENT) ? -1 : 0;
 }
 
-// Deletes all below `path`. Goes down to a directory that holds no other, deletes it, and goes on in its parent. So it
-// needs no recursion and keeps no directories open. `path` must be a single name in `root`. Then the path
+// Deletes all below `name`. Goes down to a directory that holds no other, deletes it, and goes on one level up. So it
+// needs no recursion and keeps no directories open. `name` must be a single name in `parent`. Then the path
 // at which lift() puts a directory always fits into PATH_BYTES.
-static int delete_tree(struct run *run, int root, const char *path, struct scratch *scratch)
+static int delete_tree(struct run *run, int parent, const char *name, struct scratch *scratch)
 {
 	char at[PATH_BYTES];
-	size_t top = strlen(path);
+	size_t name_length = strlen(name);
 
-	memcpy(at, path, top + 1);
+	memcpy(at, name, name_length + 1);
 	for (;;) {
-		int result = go_down(run, root, path, at, scratch);
+		int result = go_down(run, parent, name, at, scratch);
 
-		if (result < 0 || (result == 0 && strlen(at) == top))
+		if (result < 0 || (result == 0 && strlen(at) == name_length))
 			return result;
-		if (result == 0 && go_up(root, at))
+		if (result == 0 && go_up(parent, at))
 			return -1;
 	}
 }

@@ -12,8 +12,9 @@
 #include "tree.h"
 
 #define LIST_MAX 65536
-// XFS lists each ACL a second time under such a name. xattrs_read() leaves it out, or a copy on XFS would differ from
-// a copy elsewhere. xattrs_write() removes that name, and the ACL with it: so it sets all wanted attributes afterwards.
+// XFS lists each ACL a second time, under a name with this prefix. xattrs_read() leaves that name out, or a copy on XFS
+// would differ from a copy elsewhere. So xattrs_write() finds the name unwanted and removes it, which removes the ACL,
+// too. That is why xattrs_write() then sets every wanted attribute, even those that the file already had.
 #define XFS_ACL "trusted.SGI_ACL_"
 
 static ssize_t list(const char *path, int follow, char *names)

@@ -20,7 +20,7 @@ int send_ack(struct receiver *receiver, int kind, uint64_t seq, int op, int code
 		if (n < 0)
 			error = (int)n;
 		else if (n == 0 && (sent < sizeof(ack) || transport_pending(&receiver->transport)))
-			error = transport_wait(&receiver->transport, 1, 10000) == 1 ? 0 : -ETIMEDOUT;
+			error = transport_wait(&receiver->transport, POLLOUT, 10000) == 1 ? 0 : -ETIMEDOUT;
 		else
 			sent += (size_t)n;
 	}

@@ -65,7 +65,7 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	fs->report_round = 1;
 	fs->transport.fd = -1;
 	fs->device = -1;
-	fs->last = &fs->first;
+	fs->pending_end = &fs->first_pending;
 	pthread_mutex_init(&fs->stream_lock, NULL);
 	pthread_cond_init(&fs->stream_wake, NULL);
 	steady_cond_init(&fs->idle_wake);

@@ -95,8 +95,8 @@ struct op {
 	int device;
 	// How many steps the reply still waits for. The thread that lowers it to 0 replies, and sees what the other
 	// threads have written.
-	atomic_int waits;
-	atomic_int error;    // -errno of the first step that failed. Stored before that step lowers `waits`
+	atomic_int steps_left;
+	atomic_int error;    // -errno of the first step that failed. Stored before that step lowers `steps_left`
 	struct inode *entry; // the inode in the reply; if the op or its reply fails, op_done() uncounts its look-up
 	uint64_t started_ns;
 	// A last step of a change, or NULL. change_run() calls it without changes_lock, so that a freeze need not wait
@@ -181,16 +181,17 @@ struct mirror {
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer has been busy or silent for over half of `peer_ms`
 	bool full;			// the peer's disk is full, and an event said so
-	uint64_t full_ns;		// when the peer first reported its full disk
+	uint64_t full_since_ns;		// when the peer first reported its full disk
 	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second
 	bool sender_on, ack_thread_on;	// the thread was started, and is not joined yet
 	struct chunk *queue, *queue_last;
-	struct pending *first, **last; // frames that the peer has not applied, and changes that wait for a decision
-	struct pending *syncs;	       // frames that the peer has applied, but not yet synced to its disk
-	struct inode *times;	       // inodes whose modification times must be sent
-	uint64_t report_round;	       // rises whenever the data path must report all extents again (dirty.c)
-	struct inode **names;	       // hash table for tree_find
-	struct mirror_stats stats;     // `requests` grows atomically, without the lock, and orders nothing
+	// Frames that the peer has not applied, and changes that wait for a decision.
+	struct pending *first_pending, **pending_end;
+	struct pending *syncs;	   // frames that the peer has applied, but not yet synced to its disk
+	struct inode *times;	   // inodes whose modification times must be sent
+	uint64_t report_round;	   // rises whenever the data path must report all extents again (dirty.c)
+	struct inode **names;	   // hash table for tree_find
+	struct mirror_stats stats; // `requests` grows atomically, without the lock, and orders nothing
 
 	struct event_ring events;
 };
@@ -355,7 +356,7 @@ void change_names(struct worker *worker, change_maker *make, void *context);
 void *peer_sender(void *fs); // thread of one stream: sends the queue
 void *peer_acks(void *fs);   // thread of one stream: reads acknowledgements
 void *peer_clock(void *fs);  // thread of the mount: pings, drops a silent or slow peer, sends times
-struct pending *peer_take_pending(struct mirror *fs); // empties `syncs` and `first`. stream_lock held
+struct pending *peer_take_pending(struct mirror *fs); // empties `syncs` and `first_pending`. stream_lock held
 // Calls op_done() for the list's operations, and frees its other items. The caller must not hold stream_lock.
 void peer_finish(struct mirror *fs, struct pending *list, int error);
 

@@ -31,7 +31,7 @@ struct op *op_new(struct worker *worker)
 		return NULL;
 	op->unique = worker->in->unique;
 	op->device = worker->device;
-	op->waits = 1;
+	op->steps_left = 1;
 	op->started_ns = steady_ns();
 	return op;
 }
@@ -42,7 +42,7 @@ void op_done(struct mirror *fs, struct op *op, int error)
 
 	if (error)
 		atomic_compare_exchange_strong(&op->error, &none, error);
-	if (atomic_fetch_sub(&op->waits, 1) != 1)
+	if (atomic_fetch_sub(&op->steps_left, 1) != 1)
 		return;
 	atomic_fetch_add(op->sync ? &fs->syncs_ns : &fs->changes_ns, steady_ns() - op->started_ns);
 	atomic_fetch_add(op->sync ? &fs->syncs_answered : &fs->changes_answered, 1);

@@ -19,9 +19,9 @@ struct pending *peer_take_pending(struct mirror *fs)
 
 	while (*end)
 		end = &(*end)->next;
-	*end = fs->first;
-	fs->first = fs->syncs = NULL;
-	fs->last = &fs->first;
+	*end = fs->first_pending;
+	fs->first_pending = fs->syncs = NULL;
+	fs->pending_end = &fs->first_pending;
 	fs->lag_bytes = fs->lag_frames = 0;
 	fs->stats.waiting = 0;
 	return list;
@@ -55,7 +55,7 @@ void *peer_sender(void *context)
 		{
 			LEAVE_LOCK(&fs->stream_lock);
 			if (is_full)
-				transport_wait(&fs->transport, 1, 200);
+				transport_wait(&fs->transport, POLLOUT, 200);
 			else
 				nanosleep(&pause, NULL); // more frames may come that can go with the first one
 		}
@@ -76,12 +76,12 @@ static void append(struct pending *pending, struct pending ***end)
 // stream_lock held.
 static void take_applied(struct mirror *fs, uint64_t seq, struct pending ***done)
 {
-	while (fs->first && fs->first->seq <= seq) {
-		struct pending *pending = fs->first;
+	while (fs->first_pending && fs->first_pending->seq <= seq) {
+		struct pending *pending = fs->first_pending;
 
-		fs->first = pending->next;
-		if (!fs->first)
-			fs->last = &fs->first;
+		fs->first_pending = pending->next;
+		if (!fs->first_pending)
+			fs->pending_end = &fs->first_pending;
 		fs->lag_bytes -= pending->bytes;
 		fs->lag_frames--;
 		if (pending->durable && (pending->op || pending->checkpoint)) {
@@ -129,7 +129,7 @@ static void take_alive(struct mirror *fs, int code)
 		fs->stats.stalls++;
 	}
 	if (!waits_for_room(fs, fs->heard_ns))
-		fs->full_ns = fs->heard_ns;
+		fs->full_since_ns = fs->heard_ns;
 	fs->full_heard_ns = fs->heard_ns;
 	fs->full = true;
 }
@@ -218,7 +218,7 @@ void *peer_acks(void *context)
 	while (is_paired(fs)) {
 		int got = read_acks(fs);
 
-		if (got < 0 || (got == 0 && transport_wait(&fs->transport, 0, 500) < 0))
+		if (got < 0 || (got == 0 && transport_wait(&fs->transport, POLLIN, 500) < 0))
 			break;
 	}
 	return NULL;
@@ -236,15 +236,15 @@ static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint6
 // How long (ns) the peer's disk has been busy with its oldest unfinished operation.
 static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 {
-	uint64_t longest = silent_ns(fs->first, fs->progress_ns, now);
+	uint64_t longest = silent_ns(fs->first_pending, fs->progress_ns, now);
 
 	for (const struct pending *each = fs->syncs; each; each = each->next)
 		if (now > each->since_ns && now - each->since_ns > longest)
 			longest = now - each->since_ns;
 	// Also count how long the peer has waited for room on its disk, even in mode async, where no change waits for
 	// an answer.
-	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_ns > longest)
-		longest = fs->full_heard_ns - fs->full_ns;
+	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_since_ns > longest)
+		longest = fs->full_heard_ns - fs->full_since_ns;
 	return longest;
 }
 
@@ -255,7 +255,7 @@ static void watch_peer(struct mirror *fs)
 	HOLD_LOCK(&fs->stream_lock);
 	uint64_t now = steady_ns(), limit = fs->config.peer_ms * 1000000ull, busy = busy_ns(fs, now);
 	const char *full = fs->full ? "the peer's disk has no space left" : NULL; // as the peer last reported
-	uint64_t silent = silent_ns(fs->first ? fs->first : fs->syncs, fs->heard_ns, now);
+	uint64_t silent = silent_ns(fs->first_pending ? fs->first_pending : fs->syncs, fs->heard_ns, now);
 	bool is_slow = busy > limit / 2, is_news = is_slow && !fs->slow && !fs->full;
 
 	if (fs->state != MIRROR_PAIRED)
@@ -264,15 +264,15 @@ static void watch_peer(struct mirror *fs)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "one write or sync has taken the peer's disk too long");
-	// A peer with a slow disk is silent for 0.6 s at most (twice ALIVE_MS). So with a limit below 1.5 s a slow disk
-	// may be reported as silence.
+	// A peer with a slow disk is silent for 0.6 s at most (twice ALIVE_MS). The next test allows 2/5 of the
+	// limit, which is 0.6 s for a limit of 1.5 s. With a lower limit, a slow disk may be reported as silence.
 	else if (is_news && silent > limit * 2 / 5)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer's disk is slow, and changes wait for it");
 	fs->stats.stalls += is_news;
 	fs->slow = is_slow;
-	if (fs->state == MIRROR_PAIRED && !fs->first && now - fs->pinged_ns > limit / 3) {
+	if (fs->state == MIRROR_PAIRED && !fs->first_pending && now - fs->pinged_ns > limit / 3) {
 		fs->pinged_ns = now;
 		stream_ping(fs);
 	}

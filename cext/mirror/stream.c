@@ -135,7 +135,9 @@ static bool must_wait(const struct mirror *fs, enum wait_for wait)
 	switch (wait) {
 	case WAIT_NOTHING:
 		return false;
-	case WAIT_IF_BEHIND: // as on a disk, where only an fsync promises that a name is there after a crash
+	case WAIT_IF_BEHIND:
+		// Names and attributes need not wait for the peer: on a local disk, too, they are durable only after an
+		// fsync.
 		return behind;
 	case WAIT_WRITE:
 		return fs->ack_mode == MIRROR_STRICT || behind;
@@ -152,11 +154,11 @@ static void await(struct mirror *fs, struct pending *pending, struct op *op)
 	pending->since_ns = steady_ns();
 	pending->op = op;
 	if (op) {
-		atomic_fetch_add(&op->waits, 1);
+		atomic_fetch_add(&op->steps_left, 1);
 		fs->stats.waiting++;
 	}
-	*fs->last = pending;
-	fs->last = &pending->next;
+	*fs->pending_end = pending;
+	fs->pending_end = &pending->next;
 }
 
 static void expect_ack(struct mirror *fs, const struct change *change, uint32_t bytes, bool waits)
@@ -278,11 +280,14 @@ static int payload_of(struct change *change, struct iovec parts[3])
 	return count;
 }
 
-// Whether the peer can be told about this inode. If the inode lost its last name before the peer learned its fid, the
-// peer neither has nor needs it: the inode vanishes when programs close it. If the inode has only names that the data
-// path does not know (unknown_names.c), or may have such names, this drops the peer, and a resync must send the change.
-// If this node's disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over. (For
-// a change's second inode, send_change() drops the peer all the same.)
+// Binds the inode: stream_bind() tells the peer which file the inode's fid stands for. Returns whether the peer knows
+// the fid now, so that a change to the inode can be sent.
+//
+// Binding needs a name. If the inode lost its last name before the peer learned its fid, the peer neither has nor needs
+// it: the inode vanishes when programs close it. If the inode has only names that the data path does not know
+// (unknown_names.c), or may have such names, this drops the peer, and a resync must send the change. If this node's
+// disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over. (For a change's second
+// inode, send_change() drops the peer all the same.)
 static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode, struct op *op)
 {
 	int has_names = 0;
@@ -328,8 +333,8 @@ void stream_change_locked(struct mirror *fs, struct change *change)
 		return;
 	if (fs->state == MIRROR_PAIRED)
 		send_change(fs, change);
-	// Queue `op` only once. If send_change() has queued it and then lost the peer, `waits` is above 1.
-	if (fs->state == MIRROR_UNDECIDED && change->op && change->op->waits == 1)
+	// Queue `op` only once. If send_change() has queued it and then lost the peer, `steps_left` is above 1.
+	if (fs->state == MIRROR_UNDECIDED && change->op && change->op->steps_left == 1)
 		await(fs, &change->op->pending, change->op);
 	if (fs->state == MIRROR_REFUSING && change->op)
 		change->op->error = -EIO;
@@ -343,7 +348,7 @@ void stream_change(struct mirror *fs, struct change *change)
 
 bool stream_idle(struct mirror *fs)
 {
-	return !fs->first && !fs->syncs;
+	return !fs->first_pending && !fs->syncs;
 }
 
 void stream_ping(struct mirror *fs)

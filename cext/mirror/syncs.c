@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Queues and carries out the fsyncs that come in the stream. Also sets the flag file `untrusted`, and empties the file
-// `before`; the agent reads both.
+// `before`, which holds this node's record from before the resync. The agent reads both files.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -20,6 +20,7 @@ void distrust_copy(const struct receiver *receiver)
 	fsync(folder);
 }
 
+// Empties the file `before`: once the copy changes, the record from before the resync no longer describes it.
 int invalidate_old_record(struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;

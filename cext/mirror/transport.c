@@ -59,9 +59,9 @@ int transport_pending(struct transport *transport)
 	return transport->tls && tls_pending(transport->tls);
 }
 
-int transport_wait(struct transport *transport, int output, int timeout_ms)
+int transport_wait(struct transport *transport, short events, int timeout_ms)
 {
-	struct pollfd waiting = {.fd = transport->fd, .events = output ? POLLOUT : POLLIN};
+	struct pollfd waiting = {.fd = transport->fd, .events = events};
 	int ready = poll(&waiting, 1, timeout_ms);
 
 	if (ready < 0)

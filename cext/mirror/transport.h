@@ -6,6 +6,7 @@
 #ifndef FARM_MIRROR_TRANSPORT_H
 #define FARM_MIRROR_TRANSPORT_H
 
+#include <poll.h>
 #include <stddef.h>
 #include <sys/types.h>
 #include <sys/uio.h>
@@ -23,9 +24,9 @@ void transport_prepare(int fd);
 ssize_t transport_send(struct transport *transport, const struct iovec *parts, int count);
 // Bytes read, 0 at the end of the stream, -EAGAIN if nothing is here, else -errno.
 ssize_t transport_receive(struct transport *transport, void *buffer, size_t size);
-// Waits until the connection is readable, or writable if `output` is set. Returns 1 then, 0 after `timeout_ms` or a
+// Waits until the connection is ready for `events`: POLLIN or POLLOUT. Returns 1 then, 0 after `timeout_ms` or a
 // signal, or -errno.
-int transport_wait(struct transport *transport, int output, int timeout_ms);
+int transport_wait(struct transport *transport, short events, int timeout_ms);
 void transport_shutdown(struct transport *transport);
 
 // Whether transport_send() has accepted bytes that it has not yet written to the socket. Its next call sends them, even

@@ -182,15 +182,15 @@ def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
 def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path: Path) -> None:
     arbiter = OperatorArbiter(tmp_path / "register", MIRROR, ONE)
     assert asyncio.run(arbiter.read()) == Register()
-    arbiter.follow(G1)
+    arbiter.note_own_generation(G1)
     start = Claim(G1, G2, ClaimReason.START)
 
     assert not asyncio.run(arbiter.claim(start, ordered=False)).granted
     assert asyncio.run(arbiter.claim(start, ordered=True)).granted
-    arbiter.follow(G1)
+    arbiter.note_own_generation(G1)
     assert asyncio.run(arbiter.read()).generation == G2, "a register never falls"
-    arbiter.follow(BLANK)
-    arbiter.follow(G1)
+    arbiter.note_own_generation(BLANK)
+    arbiter.note_own_generation(G1)
     assert asyncio.run(arbiter.read()).generation == G1, "but with a copy that is given up"
 
 
@@ -201,7 +201,7 @@ def test_the_operators_register_outlasts_a_file_without_slots_and_a_file_that_ca
     path.unlink()
     (tmp_path / "register.new").mkdir()
     arbiter = OperatorArbiter(path, MIRROR, ONE)
-    arbiter.follow(G1)
+    arbiter.note_own_generation(G1)
     (tmp_path / "register.new").rmdir()
 
     assert asyncio.run(arbiter.claim(Claim(G1, G2, ClaimReason.ALONE), ordered=False)).granted

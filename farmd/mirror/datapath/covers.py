@@ -68,7 +68,7 @@ def backing(folder: Path, directory: Directory) -> Path:
     return folder / BACKING / directory.name
 
 
-def copy(folder: Path, directory: Directory) -> Path:
+def copy_path(folder: Path, directory: Directory) -> Path:
     """Where people can read this node's copy, and the excluded files on this node."""
     return folder / COPY / directory.name
 
@@ -111,7 +111,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
         (folder / APART).mkdir(mode=0o700, exist_ok=True)
         mount_empty_tmpfs(folder / APART)
     for each in config.directories:
-        place, readable = backing(folder, each), copy(folder, each)
+        place, readable = backing(folder, each), copy_path(folder, each)
         with _explained(Path(each.path)):
             for made in (place, readable):
                 made.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -153,7 +153,7 @@ def close_copies(folder: Path) -> None:
 
 
 @contextmanager
-def closed_after_failure(folder: Path) -> Iterator[None]:
+def close_copies_on_failure(folder: Path) -> Iterator[None]:
     """If the agent cannot start, call `close_copies`. The mounts would keep a wrongly mounted disk in use."""
     try:
         yield

@@ -45,7 +45,14 @@ _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 class Image:
-    """The image of one mirror: its loop device and its mount. Every method may block."""
+    """The image of one mirror: its loop device and its mount. Every method may block.
+
+    Three methods end the mount:
+
+        unmount   loses no write; fails while programs use the mount
+        close     syncs first; programs that still use the ext4 get errors
+        drop      may lose what was not synced; programs that still use the ext4 get errors
+    """
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
         """`name`: the directory's name in the mirror, if the mirror has several directories."""

@@ -23,17 +23,17 @@ _KCMP, _KCMP_FILES = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1)
 _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d*) ", re.MULTILINE)
 
 
-def users(directory: Path, ignored: str, covered: Path | None = None) -> list[str]:
+def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -> list[str]:
     """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
 
     `ignored`: a part of a path, such as `covers.BACKING`. Paths that contain it are the mirror's own, and do not count.
 
-    `covered`: another path to the backing directory, if `directory` is covered. The caller is then the agent, so this
-    process and its children are left out.
-    Only with `covered` are other writable mounts of the directory reported, too: no cover lies over them.
+    `path_under_cover`: another path to the backing directory, if `directory` is covered. The caller is then the
+    agent, so this process and its children are left out.
+    Only with `path_under_cover` are other writable mounts of the directory reported, too: no cover lies over them.
     """
-    real = covered or directory
-    device, own, table = _device_of(real), _own_processes() if covered else set(), MountTable()
+    real = path_under_cover or directory
+    device, own, table = _device_of(real), _own_processes() if path_under_cover else set(), MountTable()
     processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
 
     def counts(link: Path) -> bool:
@@ -42,7 +42,7 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
         target = link.readlink()
         if target.is_relative_to(directory):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
-            return covered is None or link.samefile(covered / target.relative_to(directory))
+            return path_under_cover is None or link.samefile(path_under_cover / target.relative_to(directory))
         return not _contains(target, ignored) and _is_reached_otherwise(link, target, real)
 
     def inside(path: Path) -> Path | None:
@@ -55,7 +55,7 @@ def users(directory: Path, ignored: str, covered: Path | None = None) -> list[st
     for name, path in _held_by_kernel(tables):
         if (below := inside(path)) is not None and os.path.lexists(real / below):
             found.append(name)
-    if covered:
+    if path_under_cover:
         found += _other_writable_mounts(tables, directory, home, ignored)
     return list(dict.fromkeys(found))[:_MOST_NAMED]
 
@@ -217,8 +217,9 @@ def _other_writable_mounts(
     for whose, table in tables:
         for entry in table.entries:
             if entry.is_writable and _inside(entry.location(entry.path), home) is not None:
-                below = table.location_below(entry)
-                if below not in below_own and _inside(below, home) is None and not _contains(entry.path, ignored):
+                mounted_on = table.location_below(entry)
+                is_elsewhere = mounted_on not in below_own and _inside(mounted_on, home) is None
+                if is_elsewhere and not _contains(entry.path, ignored):
                     yield f"the mount at {entry.path}{whose}"
 
 

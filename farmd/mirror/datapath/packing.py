@@ -94,7 +94,8 @@ def refuse_half_removed(folder: Path) -> None:
 def _fill(file: int, size_bytes: int, backing: Path) -> None:
     """Make an ext4 in the empty `file`, with all that is in `backing`. Durable on return."""
     os.ftruncate(file, size_bytes)
-    # Lazy initialisation would write zeros later, and all would go to the peer. A sparse file already reads as zeros.
+    # Initialise now: otherwise the mounted ext4 would write zeros later, and all of them would go to the peer.
+    # It costs little now, because a sparse file already reads as zeros.
     options = ["-q", "-F", "-m", "0", "-b", str(BLOCK_BYTES), "-E", "lazy_itable_init=0,lazy_journal_init=0"]
     if shutil.which("mkfs.ext4") is None:
         raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")

@@ -18,7 +18,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.line import LineServer
 from farmd.config.mirrorfile import SOCKET, WANTED, load
-from farmd.mirror.datapath.covers import closed_after_failure
+from farmd.mirror.datapath.covers import close_copies_on_failure
 from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.node import shutdown
 from farmd.mirror.node.addresses import AddressWatch
@@ -33,7 +33,7 @@ from farmd.mirror.protocol.orders import Stop
 async def _run(folder: Path) -> None:
     config = load(folder)
     agent = Agent(config, folder, AgentFiles(config, folder))
-    with closed_after_failure(folder):
+    with close_copies_on_failure(folder):
         # Prepare before the socket opens: farmd shows an agent's last error only if that agent has never answered.
         agent.prepare()
     running = asyncio.create_task(agent.run())
@@ -56,6 +56,8 @@ async def _run(folder: Path) -> None:
     await server.close()
     shutdown.keep_last_events(folder, server.missed)
     if os.path.exists(folder / WANTED) and shutdown.server_stays_up():  # noqa: ASYNC240 - the agent ends
+        # The server runs on, and no agent would notice if somebody removed a cover and wrote to the copy. Note that on
+        # disk: if the server reboots before another agent has checked the covers, the next resync compares everything.
         set_watched(folder, is_so=False)
     await running
 

@@ -81,7 +81,7 @@ class AddressWatch:
             if agent.questions.error_while_claiming() is not None or agent.trouble.startswith(_STILL_OLD):
                 agent.trouble = ""  # The trouble was about the old arbiter.
             if now.record.consistent:
-                agent.arbiter.follow(now.record.generation)
+                agent.arbiter.note_own_generation(now.record.generation)
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:
@@ -91,10 +91,10 @@ class AddressWatch:
         # If the register lacks this node's generation, a primary's core counts the register as lost and claims it
         # again. That is safe only if the peer asks the same arbiter, or this node is alone. In other cases the core
         # does not get the reading.
-        is_shared = self._is_alone() or agent.failover.peer_arbiter == agent.config.arbiter
+        may_tell_core = self._is_alone() or agent.failover.peer_arbiter == agent.config.arbiter
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:
             return
         self._found, self._read_at_s = register.generation, time.monotonic() + _READ_S
-        if is_shared:
+        if may_tell_core:
             agent.post(RegisterRead(register))

@@ -125,7 +125,7 @@ class Agent:
     async def run(self) -> None:
         """After `prepare`: run until an order stops the agent. Then answer the orders that still wait."""
         if (record := self.files.record.record) is not None and record.consistent:
-            self.arbiter.follow(record.generation)
+            self.arbiter.note_own_generation(record.generation)
         self.snapshot.remove_leftovers()
         self._children.prepare()
         self._tasks.start(self.throttle.run())
@@ -263,7 +263,7 @@ class Agent:
         self.files.record.write(command.record)
         self.snapshot.record_written(command.record)
         if command.record.consistent or command.record.is_blank:
-            self.arbiter.follow(command.record.generation)
+            self.arbiter.note_own_generation(command.record.generation)
 
     # ---- the copy ----
 

@@ -51,7 +51,7 @@ class AgentFiles:
             FlagFile(folder / MUST_COMPARE_ALL).set()
         if not holds_copy:
             directories.refuse_subvolumes(config)
-        with covers.closed_after_failure(folder):
+        with covers.close_copies_on_failure(folder):
             self.root = directories.open_root(config, folder)
             """A descriptor of the backing directory, or of the common root of several backing directories."""
             with directories.opened(config, self.root) as found:

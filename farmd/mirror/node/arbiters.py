@@ -44,7 +44,7 @@ class Arbiter(Protocol):
     async def read(self) -> Register:
         """Return what the register holds."""
 
-    def follow(self, generation: Generation) -> None:
+    def note_own_generation(self, generation: Generation) -> None:
         """This node's copy now has `generation`; BLANK: the copy was given up."""
 
 
@@ -55,7 +55,7 @@ class OperatorArbiter:
         """Write the file at once, so that the file has its blocks before the disk can become full."""
         self._path, self._mirror, self._me = path, mirror, me
         self._unwritten: Register | None = None
-        """What the register holds while its file cannot be written. After a restart, `follow` rebuilds it."""
+        """The register while its file cannot be written. After a restart, `note_own_generation` rebuilds it."""
         with suppress(OSError, FarmError):
             self._write(self._read())
 
@@ -72,7 +72,7 @@ class OperatorArbiter:
             self._write(self._unwritten)
         return self._read()
 
-    def follow(self, generation: Generation) -> None:
+    def note_own_generation(self, generation: Generation) -> None:
         """Write the copy's generation into the register. A failed write is ignored: the record has the generation."""
         before = self._read()
         after = own_register_after(before, generation, self._me)
@@ -118,7 +118,7 @@ class StoreArbiter:
         """Read the store."""
         return await asyncio.to_thread(self._read)
 
-    def follow(self, generation: Generation) -> None:
+    def note_own_generation(self, generation: Generation) -> None:
         """Do nothing: both nodes share one register."""
 
     def _read(self) -> Register:

@@ -28,18 +28,18 @@ class DiskWaits:
     """Counts how long each thread of a process has waited for a disk without waking up."""
 
     def __init__(self) -> None:
-        self._looks: dict[tuple[str, str, str], int] = {}
+        self._waited_s: dict[tuple[str, str, str], int] = {}
         """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
 
     def look(self, threads: list[dict[str, str]]) -> None:
         """Call this once a second."""
         waiting = (each for each in threads if each["State"].startswith("D"))
         waits = ((each["Name"], each["Pid"], each["voluntary_ctxt_switches"]) for each in waiting)
-        self._looks = {wait: self._looks.get(wait, -1) + 1 for wait in waits}
+        self._waited_s = {wait: self._waited_s.get(wait, -1) + 1 for wait in waits}
 
     def stuck(self, limit_s: float) -> set[str]:
         """The names of the threads that have waited for `limit_s` or longer."""
-        return {name for (name, _, _), waited_s in self._looks.items() if waited_s >= limit_s}
+        return {name for (name, _, _), waited_s in self._waited_s.items() if waited_s >= limit_s}
 
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
@@ -51,9 +51,9 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
         if primary.has_unreaped_data_path:
             continue
         waits.look(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
-        stuck, hung = waits.stuck(limit_s), bool(agent.hanging_disk)
+        stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
         primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
-        if stuck or hung:
+        if stuck or was_hanging:
             is_overdue = bool(waits.stuck(HANDOVER_PEER_TIMEOUTS * timeout_s))
             agent.post(DiskHangs(agent.hanging_disk, is_overdue))
 

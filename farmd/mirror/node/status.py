@@ -11,7 +11,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from farmd.base.clock import utc_of_s
-from farmd.mirror.datapath.covers import copy
+from farmd.mirror.datapath.covers import copy_path
 from farmd.mirror.datapath.kernelmounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.disk import is_image_full, why_unwritable
@@ -28,7 +28,7 @@ _TRIES_FOR_ROOM = 3
 snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""If the primary's newest generation began for one of these causes, a peer that is not in sync has never had it.
+"""After these causes, a peer that is not in sync has never been in sync with the primary's newest generation.
 
 Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
 """
@@ -79,7 +79,7 @@ async def agent_status(agent: Agent) -> dict[str, Any]:
         "job": asdict(agent.comparisons.job) if agent.comparisons.job else None,
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
-        "copies": {each.path: str(copy(agent.folder, each)) for each in config.directories},
+        "copies": {each.path: str(copy_path(agent.folder, each)) for each in config.directories},
         "mounted": _mounted(agent) if is_primary else {},
         "data_path_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
@@ -113,7 +113,8 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
         # Each resync that fails ends the connection. The core's sentence would suggest that the peer is down.
         return "this copy cannot be brought up to date until its file system is mended"
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
-    if not (may_be_promoted and status.record.consistent and (doubt := _doubt(agent))):
+    doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
+    if doubt is None:
         if status.may_promote_either and agent.failover.trouble():
             return f"nobody is primary; promote node {status.record.history[-1].node}, which was primary last"
         return status.why + _snapshot_text(agent, status.phase)
