@@ -21,14 +21,15 @@ _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
 
 _EPILOG = f"""\b
 Words:
-  cluster        the servers that share one configuration; each is a member, and a node serves clients
-  farm           the members that run now, and share the clients
+  cluster        the servers that share one configuration
+  node, member   a server of the cluster
+  farm           the nodes that run now, and share the clients
   VIP            a virtual IP address: clients connect to it, and the nodes share it
   rule, group    a rule names ports of a VIP; the rules of a group share the nodes' weights
   filter         farmd's program in the kernel: it accepts the packets of this node's clients
   engine         farmd's process that talks to the other nodes and steers the filter
   bucket         a part of a group's clients; exactly one node owns each bucket
-  voter          a member that counts for a majority; a witness votes and serves no clients
+  voter          a node that counts for a majority; a witness votes and serves no clients
   lease          a node's right to accept clients; it ends soon unless it is renewed
   view           what the nodes have agreed on: the members, and the owner of each bucket
   module         an application that farmd starts, watches and restarts

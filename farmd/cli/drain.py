@@ -66,7 +66,7 @@ def drain(
     ] = None,
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Return at once; the drain goes on")] = False,
 ) -> None:
-    """Give NODE no new clients, and wait until the last is gone.
+    """Give NODE no new clients, and wait until it has none left.
 
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are cut. Prints how many are
     left as their number falls.
@@ -183,9 +183,12 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
 def reload(session: Session) -> None:
     """Read farm.toml of this node again, after a change to [node].
 
-    Other changes are for all nodes: `farmctl apply` brings them there. After a reload they come into force when the
-    last node has the same files; until then `farmctl status` names the nodes that lack them. A file with a mistake
-    changes nothing. The command fails if farmd has put the last edit aside.
+    For any other change run `farmctl apply` instead, which sends the files to all nodes. If you only reload such a
+    change, it comes into force when every node has the same files. Until then `farmctl status` names the nodes that
+    lack them. A file with a mistake changes nothing.
+
+    farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
+    and names the file in which farmd has saved the edit, such as farm.toml.edited.
     """
     answer = session.client().reload()
     if not answer.data["accepted"]:

@@ -38,7 +38,7 @@ def events(
             metavar="N",
             min=1,
             max=_PAGE,
-            help="At most N events  [default: 100, or 10 before those to come with -f]",
+            help="At most N events  [default: 100; with -f, 10 past events]",
         ),
     ] = None,
 ) -> None:

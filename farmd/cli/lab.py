@@ -64,7 +64,7 @@ def up(
     ] = "default",
     delivery: DeliveryOption = Delivery.FLOOD,
     attach_mode: Annotated[
-        AttachMode, typer.Option("--attach-mode", help="native: with --delivery directed only")
+        AttachMode, typer.Option("--attach-mode", help="How the filter is attached; native needs --delivery directed")
     ] = AttachMode.AUTO,
 ) -> None:
     """Build the lab, or complete it. Safe to repeat.
@@ -231,7 +231,7 @@ def cut(
     target: Annotated[str, typer.Argument(metavar="TO")],
     name: NameOption = "lab",
 ) -> None:
-    """Drop what FROM sends to TO; the way back stays open."""
+    """Drop packets from host FROM to host TO, in that direction only."""
     _lab(name).cut(source, target)
     _done(session, name, "cut", f"{source} -> {target} is cut")
 

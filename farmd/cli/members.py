@@ -43,8 +43,8 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
     so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
 
-    If two servers are left, give them a third vote (`farmctl third-vote`). Without one, a server outlives the other
-    only if it reaches a gateway, and no database fails over by itself.
+    If two servers are left, give them a third vote (`farmctl third-vote`). Without a third vote, when one server fails,
+    the other server goes on only if it reaches a gateway, and no database fails over by itself.
     """
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
     is_out = node in known["former"]

@@ -95,7 +95,8 @@ def create(
     ack: AckOption = "strict",
     exclude: ExcludeOption = None,
     image: Annotated[
-        str | None, typer.Option("--image", metavar="SIZE", help="Replicate one file with an ext4 in it, e.g. 20G")
+        str | None,
+        typer.Option("--image", metavar="SIZE", help="Replicate one file that holds an ext4 file system, e.g. 20G"),
     ] = None,
 ) -> None:
     """Write this node's settings for a new mirror. Nothing starts yet.
@@ -103,8 +104,9 @@ def create(
     Give both nodes the same --exclude and --image. With --image the first promotion moves the files of the first
     directory into an image; the other node receives it by replication. The primary mounts the image over the directory.
 
-    Several directories, on any file systems, are one mirror: one order of writes, one state, one promotion. Each has a
-    name, which must be the same on both nodes. Without NAME= it is the last part of the path. The paths may differ.
+    One mirror can have several directories, on any file systems. Writes keep their order across these directories,
+    and the directories fail over together. Each directory has a name, which must be the same on both nodes. Without
+    NAME= the name is the last part of the path. The paths may differ between the nodes.
     """
     if (keys is None) != no_tls:
         raise typer.BadParameter("give --keys FOLDER, or --no-tls for a private link")
@@ -140,7 +142,7 @@ def cover(
     state: Annotated[Path, typer.Option("--state", help="Folder of this server's mirrors")] = _MIRRORS,
     at_boot: Annotated[bool, typer.Option("--at-boot", help="No service has started since the server booted")] = False,
 ) -> None:
-    """Hide the directories of all mirrors, so that nobody writes.
+    """Hide mirrored directories, so that no write bypasses the mirror.
 
     farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
     would be on this server only. When this node is primary, the mirror is mounted above the cover.
@@ -364,7 +366,7 @@ def verify(
 
 @verb()
 def diff(session: Session, name: NameArgument) -> None:
-    """Show how much a resync would send, and how long it takes."""
+    """Name the files that differ; estimate the time of a resync."""
     _compare(session, name, "diff")
 
 

@@ -73,11 +73,11 @@ DirectoryOption = Annotated[
     typer.Option(
         "--directory",
         metavar="PATH",
-        help="Ready module with data: a directory to mirror (a database's own are found); repeatable",
+        help="Ready module with data: a directory to mirror (farmd finds those of a database); repeatable",
     ),
 ]
 ImageOption = Annotated[
-    str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep them in an image, e.g. 20G")
+    str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep the data in an image, e.g. 20G")
 ]
 
 
@@ -124,8 +124,10 @@ def add(
 ) -> None:
     """Add a module to the farm, and start it on all servers.
 
-    It replaces a module of the same name, whose files are kept: see `farmctl module undo`. But a ready module does
-    not replace one of mode mirror.
+    A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
+
+    The new module replaces a module of the same name. The old files are kept: see `farmctl module undo`. A ready
+    module never replaces a module of mode mirror.
 
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """

@@ -54,8 +54,8 @@ def edit(
 ) -> None:
     """Change a module in your editor.
 
-    With --set, change a macro of a package instead. A mistake changes nothing. The version before is kept: see `farmctl
-    module undo`.
+    With --set, change a macro of a SafeKit package (.safe) instead. An edit with a mistake changes nothing. The
+    previous version is kept: see `farmctl module undo`.
     """
     from farmd.config import modulestore
     from farmd.config.modulefile import MODULE_FILE

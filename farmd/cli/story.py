@@ -24,7 +24,9 @@ def story(
     which: Annotated[
         str | None,
         typer.Argument(
-            metavar="[ID]", help=f"A story's id, or `{_LAST}`; `{_TEST}` sends a test message  [default: list all]"
+            metavar="[ID]",
+            help=f"A story's id, or `{_LAST}`; `{_TEST}` sends a test message to the recipients that [notify] in "
+            "farm.toml names  [default: list all]",
         ),
     ] = None,
 ) -> None:

@@ -21,13 +21,14 @@ _ANSWER_S = 90.0
 def support(
     session: Session,
     file: Annotated[
-        Path | None, typer.Argument(metavar="FILE.tar.gz", readable=False, help="The file to make  [default: by date]")
+        Path | None,
+        typer.Argument(metavar="FILE.tar.gz", readable=False, help="The file to make  [default: a name with the date]"),
     ] = None,
 ) -> None:
     """Write one file for somebody who helps you.
 
-    It has status, events, logs and network settings of all servers. It has no keys and no passwords, but it names
-    servers and clients. farmctl sends it nowhere.
+    The file has status, events, logs and network settings of all servers. It has no keys and no passwords, but it
+    names servers and clients. farmctl sends it nowhere.
     """
     note("asking all servers; this takes some seconds")
     found = replace(session, timeout_s=_ANSWER_S).client().support().data

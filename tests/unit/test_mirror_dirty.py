@@ -70,7 +70,7 @@ class DataPath:
     def write(self) -> None:
         """Lines reach the disk one by one; the power may go after each."""
         if self.log.wants_dump:
-            self.journal = self.log.bitmap()
+            self.journal = self.log.take_dump()
             self.check()
         for line in self.log.take_lines():
             if not self.spoil(line):
@@ -155,7 +155,7 @@ class DataPath:
         elif what == "durable" and not self.log.everything:
             self.differs = since
             self.taken = Batch()
-            self.log.sent()
+            self.log.forget_sent()
         self.write()
 
     def attach(self) -> None:
@@ -217,25 +217,25 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
         log.coarse(Extent(ExtentKind.INODE, b"file-%d" % number))
     assert log.everything
     assert log.wants_dump
-    assert log.bitmap().everything
-    assert log.bitmap().marks == {}
+    assert log.take_dump().everything
+    assert log.take_dump().marks == {}
     log.reached(20)
     log.attached()
     log.checkpointed(20)
     assert log.take_lines() == [EverythingMark(False)]
-    assert not log.bitmap().everything
+    assert not log.take_dump().everything
 
 
 def test_what_is_inherited_is_everything_for_the_journal_alone() -> None:
     log = ActivityLog(Bounds(), Bitmap())
     log.mark_unsynced_data()
     log.coarse(LARGE[0])
-    assert log.bitmap().everything
+    assert log.take_dump().everything
     assert not log.everything
     log.received_is_synced()
     assert EverythingMark(False) in log.take_lines()
-    assert not log.bitmap().everything
-    assert LARGE[0] in log.bitmap().marks
+    assert not log.take_dump().everything
+    assert LARGE[0] in log.take_dump().marks
 
 
 # ---- the file ----

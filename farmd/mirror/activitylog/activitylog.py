@@ -10,7 +10,7 @@ change back until the event that reports it is durable (`cext/mirror/dirty.c`).
   small files in it.
 - *Fine* events say exactly what changes while the peer is away. They stay in memory until `cool` writes them to the
   journal, where they replace the coarse marks of the hot extents.
-- Differences leave the log when both disks have them: by `checkpointed`, or by `sent` in a resync.
+- Differences leave the log when both disks have them: by `checkpointed`, or by `forget_sent` in a resync.
 - If the log has too many extents (`Bounds`), it replaces them by one line that says "everything". The next resync then
   compares all of both copies.
 """
@@ -136,7 +136,7 @@ class ActivityLog:
         self._written = Bitmap()
         """What the journal will say when `_lines` have been written to it."""
         self.wants_dump = False
-        """The next write to the journal must be a dump (`bitmap`): new lines are not enough."""
+        """The next write to the journal must be a dump (`take_dump`): new lines are not enough."""
         if bitmap is not None:
             self._recover(bitmap)
 
@@ -223,14 +223,17 @@ class ActivityLog:
     # ---- a resync ----
 
     def take(self) -> Batch:
-        """Take all differences for one round of a resync. The journal keeps them until `sent`. Call `cool` first."""
+        """Take all differences for one round of a resync. Call `cool` first.
+
+        The journal keeps them until `forget_sent`.
+        """
         batch = Batch(self._fine, self._suspect, dict(self._last_seen))
         self._sending.add(batch)
         self._fine, self._suspect = {}, {}
         return batch
 
-    def sent(self) -> None:
-        """Both disks have everything that was taken so far. Later changes stay in the log."""
+    def forget_sent(self) -> None:
+        """Forget everything that was taken so far, because both disks have it. Later changes stay in the log."""
         done, self._sending = self._sending, Batch()
         for extent in done.fine.keys() | done.suspect.keys():
             self._update(extent)
@@ -267,9 +270,9 @@ class ActivityLog:
                 lines = self.take_lines()
                 if not lines or journal.append(lines):
                     return
-            if not journal.begin(self.bitmap()):
+            if not journal.begin(self.take_dump()):
                 self.mark_everything()
-                journal.begin(self.bitmap())
+                journal.begin(self.take_dump())
         except OSError:
             # The journal may lack these lines. After this error the caller stops reading events, so fine events get
             # lost. A later `cool` would then drop coarse marks although their extents differ. So mark everything.
@@ -281,8 +284,8 @@ class ActivityLog:
         lines, self._lines = self._lines, []
         return lines
 
-    def bitmap(self) -> Bitmap:
-        """The dump for the journal. It replaces all lines so far."""
+    def take_dump(self) -> Bitmap:
+        """Take a dump for the journal. The dump replaces all lines so far, including those not yet taken."""
         self.wants_dump = False
         self._lines = []
         used = {extent.handle for extent in self._last_event}

@@ -43,7 +43,8 @@ class InodePaths:
     def __init__(self, root: int, last_seen: dict[bytes, Place]) -> None:
         self._root, self._last_seen = root, last_seen
         self._prefix = handles.path_of(root).rstrip(b"/")
-        """The root's path; empty for a root over several directories, which is mounted nowhere."""
+        """The root's path without a final slash. It is empty if the mirror has several directories: their common root
+        is a detached mount, whose path the kernel reports as `/`."""
         self._folders: dict[bytes, bytes | None] = {}
 
     def folder(self, handle: bytes) -> bytes | None:

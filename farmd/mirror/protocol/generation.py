@@ -72,11 +72,13 @@ class Relation(StrEnum):
     """How this node's copy relates to the peer's."""
 
     EQUAL = "equal"
+    """Both copies have the same generation. `handshake.compare` also says so if neither copy is consistent."""
     AHEAD = "ahead"
-    """This node's copy is a later state of the peer's copy. `handshake.compare` also says so if the peer's copy is not
-    consistent. That copy may still have newer writes: see `MirrorState.newer_peer`."""
+    """This node's copy is a later state of the peer's copy. `handshake.compare` also says so if only the peer's copy is
+    not consistent. That copy may still have newer writes: see `MirrorState.newer_peer`."""
     BEHIND = "behind"
-    """The peer's copy is a later state of this node's copy."""
+    """The peer's copy is a later state of this node's copy. `handshake.compare` also says so if only this node's copy
+    is not consistent, even if it has the newer generation."""
     DIVERGED = "diverged"
     """Split brain: each copy has a generation that the other does not know, or a restored node has begun one."""
 

@@ -7,7 +7,10 @@ Then it resigns. If the peer is lost during a swap, the order is refused, and no
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
 `stop` without `force`. An order from before the hang is not refused: it waits here until the disk answers. So does the
 `Stop` that a signal causes. With `force`, or when the hang has lasted for `hangingdisk.HANDOVER_PEER_TIMEOUTS` times
-`peer_timeout_s` (three minutes by default), the primary steps down instead. The copies are then as after a crash.
+`peer_timeout_s` (three minutes by default), the primary steps down instead.
+
+Unlike a primary that resigns, a primary that *steps down* (`claims.step_down`) stops serving at once, and syncs no
+disk. The copies are then as after a crash.
 """
 
 from __future__ import annotations

@@ -38,7 +38,8 @@ def why_no_resync(state: MirrorState) -> str:
         # the version that is right.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
-            "which copy is right. `farmctl mirror diff NAME` names the files, and those that have changed since. "
+            "which copy is right. `farmctl mirror diff NAME` names the files that differ now, including those that "
+            "programs have changed since the copies were in sync. "
             "If the files here are right, run `farmctl mirror resync NAME` here. "
             f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
             "here: `status` there shows where that copy is, "

@@ -51,7 +51,8 @@ class MirrorSettings:
     wall_offset_ns: int = 0
     """CLOCK_REALTIME minus CLOCK_BOOTTIME, for the dates in the history. Only people read them."""
     by_operator: bool = False
-    """The arbiter is the operator's: each node has its own register, which does not show what the other node did."""
+    """The arbiter is `operator`: a person decides which node is promoted. Each node then has its own register, which
+    does not show what the peer did."""
 
 
 class MirrorPhase(StrEnum):
@@ -78,10 +79,12 @@ ROLE_TRANSITIONS: Transitions = {
     (MirrorPhase.STARTING, MirrorPhase.WAITING): "activity log is read",
     (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "order to promote, or the peer has handed over",
     (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
-    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): "claim denied, new arbiter, disk fails, or node proves restored",
+    (MirrorPhase.CLAIMING, MirrorPhase.WAITING): (
+        "claim denied, new arbiter, disk fails, or the node learns that it was restored to an older state"
+    ),
     (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
     (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
-    (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable",
+    (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable, or the node steps down",
     (MirrorPhase.WAITING, MirrorPhase.TARGET): "BecomeTarget",
     (MirrorPhase.TARGET, MirrorPhase.SECONDARY): "Done, and the copy is durable",
     (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost",

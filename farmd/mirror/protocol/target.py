@@ -111,13 +111,15 @@ def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
 
 
 def on_touched(state: MirrorState, path: str) -> None:
-    """Other programs may have changed this copy. A secondary's copy is half-synced until a resync has compared it.
+    """`path` was uncovered, so programs may have changed this copy without the mirror.
 
-    A node that follows no primary stays promotable, because it may hold the only copy of the data.
+    If this node is secondary, its copy now counts as half-synced, until a resync has compared it.
 
-    A primary steps down. The kernel caches its mount's names, sizes and contents for ever, so programs would read what
-    the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a person has chosen which
-    copy counts.
+    If this node follows no primary, it stays promotable, because it may hold the only copy of the data.
+
+    If this node is primary, it steps down. The kernel caches the mount's names, sizes and contents for ever, so
+    programs would read what the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a
+    person has chosen which copy counts.
     """
     text = f"{path} was uncovered, so programs could write to the copy: everything is compared"
     state.publish(MirrorEventType.MOUNTED_AGAIN, text, path=path)

@@ -115,10 +115,11 @@ class LogResync:
         return self._keeper.everything
 
     def has_little(self) -> bool:
-        """See `ResyncProgress`. The last round ignores the rate limit.
+        """See `ResyncProgress`. "Little" is at most `_FEW_EXTENTS` and `_FEW_BYTES`.
 
-        So before the first round, "little" is at most what that limit allows in `_QUICK_S`.
-        Later rounds only send what programs write meanwhile. With that small limit the resync might never end.
+        The last round ignores the rate limit. So before the first round, "little" is also at most what the rate limit
+        allows in `_QUICK_S`. Later rounds do not use this lower threshold: programs might write more than that during
+        every round, and the resync might never end.
         """
         rate = 0 if self.result.rounds else self._rate_bytes_s()
         few_bytes = min(_FEW_BYTES, int(rate * _QUICK_S)) if rate else _FEW_BYTES
@@ -195,7 +196,7 @@ class LogResync:
     def _forget_sent(self) -> None:
         self._keeper.await_tally(lambda: not self._link.is_aborted)
         with self._keeper.changing_for("the resync") as log:
-            log.sent()
+            log.forget_sent()
 
     def _freeze(self) -> None:
         self._frozen_at = time.monotonic()

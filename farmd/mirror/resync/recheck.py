@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from farmd.mirror.resync.checksum import Difference, DifferenceKind
 
 _WHOLE = frozenset({DifferenceKind.MISSING, DifferenceKind.TYPE, DifferenceKind.CHANGING, DifferenceKind.UNREADABLE})
-"""If a directory has one of these findings, the engine has not compared what is below it."""
+"""If a directory has one of these findings, the checksum engine has not compared what is below it."""
 
 
 def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:

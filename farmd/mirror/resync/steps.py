@@ -30,7 +30,7 @@ class ResyncStep(StrEnum):
     RECEIVE_BITMAP = "receive what the target's own log names"
     """The target may have been a primary that crashed while it wrote. Its copy may differ there, too."""
     FIND_NAMES = "search all directories, if a file has names that are not known; mark paths in the activity log"
-    """This step marks, in the primary's log, the paths that the round must make equal besides its batch."""
+    """This step marks, in the primary's log, further paths that the round must make equal."""
     TAKE = "take what the log names, at a moment between two changes"
     SEND = "send what was taken, and what the round before has left"
     AWAIT_APPLIED = "wait until the target has applied it"

@@ -12,7 +12,17 @@ from farmd.mirror.activitylog.extents import Extent
 from tests.sim.arrows import Arrows
 from tests.sim.patching import patched
 
-_CHANGES = ("coarse", "fine", "mark_everything", "peer_lost", "checkpointed", "take", "sent", "give_back", "cool")
+_CHANGES = (
+    "coarse",
+    "fine",
+    "mark_everything",
+    "peer_lost",
+    "checkpointed",
+    "take",
+    "forget_sent",
+    "give_back",
+    "cool",
+)
 
 
 def _states(log: ActivityLog) -> tuple[dict[Extent, ExtentState], ExtentState]:

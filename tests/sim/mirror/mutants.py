@@ -282,7 +282,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.EVICTED_EARLY: [(ActivityLog, "checkpointed", _settle_all)],
     Mutant.COOLED_PAIRED: [(ActivityLog, "cool", _cool_always)],
     Mutant.LOSS_FORGIVEN: [(ActivityLog, "peer_lost", _forgive)],
-    Mutant.SENT_TOO_MUCH: [(ActivityLog, "sent", _drop_all_sent)],
+    Mutant.SENT_TOO_MUCH: [(ActivityLog, "forget_sent", _drop_all_sent)],
     Mutant.FAILURE_FORGOTTEN: [(ActivityLog, "give_back", _forget_taken)],
     Mutant.NO_INHERITANCE: [(ActivityLog, "mark_unsynced_data", _nothing)],
     Mutant.NO_ARBITER: [(world_module, "decide", _always)],
