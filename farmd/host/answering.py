@@ -24,7 +24,7 @@ from farmd.host import setup
 from farmd.host.addresses import places
 from farmd.host.linkioctl import carrier_of, uses_arp
 from farmd.host.netlink import refused
-from farmd.host.routes import KernelWay, advertised_s, knows_a_router, way
+from farmd.host.routes import KernelWay, advertised_s, knows_a_router, silent_routers, way
 from farmd.model.rules import Address
 
 _MEND_S = 0.5
@@ -89,6 +89,7 @@ class AnswerWatch:
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
                 found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
+                found += self._of_routers(config)
                 is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         except OSError as error:
             raise refused("routes", error.errno or 0) from error
@@ -166,6 +167,14 @@ class AnswerWatch:
                 text = f"a route or rule drops this node's answers to clients in the network of VIP {vip}"
                 step = f"Find it by `ip -{vip.version} route` and `ip -{vip.version} rule`, and remove it"
                 yield AnswerFault(text, step + _or_forget(config))
+
+    def _of_routers(self, config: FarmConfig) -> Iterator[AnswerFault]:
+        """Never sure: a router that is down is silent for all nodes, and one of them would get all other clients."""
+        ends = ((_FAR[vip.version], vip) for vip in config.host_vips if vip in self._had_router)
+        for router, name in silent_routers(ends):
+            text = f"the router {router} does not answer on {name}, so clients behind it get no answer from this node"
+            step = f"Check that router, and its address in `ip -{router.version} route show default table all`"
+            yield AnswerFault(text, f"{step}. If other nodes reach their router, drain this node meanwhile")
 
     def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
         """Whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""

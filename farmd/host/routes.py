@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks the kernel which way a packet would take, so policy routing counts. Sends none. Cheap enough for each second."""
+"""Asks the kernel which way a packet would take, so policy routing counts. Cheap enough for each second."""
 
 from __future__ import annotations
 
 import errno
 import socket
 import struct
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from enum import Enum, auto
+from ipaddress import ip_address
 
 from farmd.base.lack import is_lack
 from farmd.host.dumps import REQUEST, attributes, dump
@@ -17,13 +20,21 @@ _MESSAGE = struct.Struct("=BBB2xBxBI")
 _EXPIRES = struct.Struct("=8xi")
 """The start of `struct rta_cacheinfo`: the hundredths of a second that a route has left."""
 _GET_ROUTE = 26
-_DESTINATION, _SOURCE, _CACHE_INFO = 1, 2, 12
+_DESTINATION, _SOURCE, _INTERFACE, _GATEWAY, _CACHE_INFO, _VIA = 1, 2, 4, 5, 12, 18
 _BY_ADVERTISEMENT, _AS_IN_TABLE = 9, 0x2000
 """RTPROT_RA, RTM_F_FIB_MATCH."""
 _BY_ROUTER = {5, 9, 18, 30}
 """RTA_GATEWAY, RTA_MULTIPATH, RTA_VIA, RTA_NH_ID."""
 _UNICAST, _LOCAL = 1, 2
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
+_NEIGHBOUR = struct.Struct("=B3xiHBx")
+"""`struct ndmsg`: family, interface, state, flags."""
+_SET_NEIGHBOUR, _GET_NEIGHBOUR = 28, 30
+_INCOMPLETE, _FAILED = 0x01, 0x20
+_USE, _ACKNOWLEDGE = 1, 4
+"""NTF_USE, NLM_F_ACK."""
+_SAMPLES = 32
+"""So many destinations nearly always meet each next hop of a multipath route."""
 
 
 class KernelWay(Enum):
@@ -80,6 +91,55 @@ def knows_a_router(version: int) -> bool:
     """Whether any route of this IP version, in any table, leads to a router. Raises OSError."""
     found = dump(socket.NETLINK_ROUTE, _GET_ROUTE, _MESSAGE.pack(_FAMILIES[version], 0, 0, 0, 0, 0))
     return any(_way_of(*route) is KernelWay.ROUTER for route in found)
+
+
+def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
+    """The routers, each with its interface, whose MAC address the kernel has asked for and has not got.
+
+    `ends` are pairs of destination and source. Only next hops that the kernel chooses count: IPv6 avoids a FAILED one,
+    and would use it again while it is asked. Raises OSError if it cannot ask.
+    """
+    routes, hops, silent = {}, set[tuple[bytes, int]](), []
+    for destination, source in ends:
+        with _if_there():
+            data, start, end = _ask(destination, source, _AS_IN_TABLE)
+            routes[data[start:end]] = destination, source  # Most VIPs share one route.
+    for destination, source in routes.values():
+        for step in range(_SAMPLES):
+            with _if_there():
+                data, start, end = _ask(destination + step, source)
+                found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
+                if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
+                    hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
+    for router, index in sorted(hops):
+        with _if_there():
+            if _is_silent(ip_address(router), index):
+                silent.append((ip_address(router), socket.if_indextoname(index)))
+    return silent
+
+
+def _is_silent(router: Address, index: int) -> bool:
+    """Has the kernel ask a FAILED router again: without traffic that state would outlast the router's return."""
+    family, whom = _FAMILIES[router.version], struct.pack("=HH", 4 + len(router.packed), _DESTINATION) + router.packed
+    ((data, start, _),) = dump(
+        socket.NETLINK_ROUTE, _GET_NEIGHBOUR, _NEIGHBOUR.pack(family, index, 0, 0) + whom, REQUEST
+    )
+    _, _, state, _ = _NEIGHBOUR.unpack_from(data, start)
+    if state == _FAILED:
+        again = _NEIGHBOUR.pack(family, index, 0, _USE) + whom
+        with _if_there():  # `dump` raises the acknowledgement, too, as error 0.
+            list(dump(socket.NETLINK_ROUTE, _SET_NEIGHBOUR, again, REQUEST | _ACKNOWLEDGE))
+    return state in (_INCOMPLETE, _FAILED)
+
+
+@contextmanager
+def _if_there() -> Iterator[None]:
+    """The kernel refuses a question about a route or a neighbour that it does not have."""
+    try:
+        yield
+    except OSError as error:
+        if is_lack(error):
+            raise
 
 
 def _way_of(data: bytes, start: int, end: int) -> KernelWay:

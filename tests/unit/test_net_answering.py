@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import ip_address
@@ -346,3 +347,51 @@ def test_a_blackhole_for_a_vips_network_is_told_but_not_for_a_host(kept: KeptHos
     assert (serves, "drops this node's answers" in problems) == (True, is_told)
     kept.host.ip(f"route del blackhole {dropped} metric 1")
     assert kept.after(1) == (True, "")
+
+
+def wait_for_neighbour(kept: KeptHost, router: str, state: str) -> None:
+    deadline_s = time.monotonic() + 10
+    while state not in str(kept.host.ip(f"neighbour show {router}")):
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+
+
+def ask_in_vain(kept: KeptHost, router: str) -> None:
+    for table in ("arp_cache", "ndisc_cache"):
+        kept.host.ip(f"ntable change name {table} dev eth0 retrans 50")
+    kept.host.ip(f"neighbour replace {router} dev eth0 use")
+    wait_for_neighbour(kept, router, "FAILED")
+
+
+@pytest.mark.parametrize(
+    ("router", "route"),
+    [
+        ("10.1.0.77", "default via 10.1.0.77 table 7"),
+        ("10.1.0.77", "default nexthop via 10.1.0.2 nexthop via 10.1.0.77"),
+        ("fd01::77", "default via fd01::77"),
+        ("fd01::77", "0.0.0.0/0 via inet6 fd01::77"),
+    ],
+)
+def test_status_names_a_silent_router_until_it_is_back(kept: KeptHost, router: str, route: str) -> None:
+    kept.host.ip(f"rule add from {VIPS[0]} table 7")
+    kept.host.ip(f"route add {route}")
+    kept.start()
+    ask_in_vain(kept, router)
+    assert kept.after(4) == (True, "")
+    text = f"the router {router} does not answer on eth0, so clients behind it get no answer from this node"
+    for _ in range(2):  # The first look of each round finds FAILED, the second INCOMPLETE.
+        assert kept.after(2) == (True, text)
+        wait_for_neighbour(kept, router, "FAILED")
+    kept.client.ip(f"address add {router} dev eth0 nodad")
+    kept.after(1)
+    wait_for_neighbour(kept, router, "lladdr")
+    assert kept.after(1) == (True, "")
+
+
+@pytest.mark.parametrize("routes", [["via fd01::77 proto ra"], ["via fd01::2 metric 1", "via fd01::77 metric 2"]])
+def test_a_silent_router_is_no_fault_if_it_is_a_stranger_or_a_spare(kept: KeptHost, routes: list[str]) -> None:
+    for route in routes:
+        kept.host.ip(f"route add default {route}")
+    kept.start()
+    ask_in_vain(kept, "fd01::77")
+    assert kept.after(7) == (True, "")
