@@ -32,7 +32,7 @@ from farmd.daemon.hostkeeper import HostKeeper
 from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
-from farmd.daemon.misfits import lacking_flood
+from farmd.daemon.misfits import lacking_flood, unknown_services
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
@@ -206,10 +206,11 @@ class LocalFarm:
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
 
-    async def switch_faults(self, path: Path) -> list[KernelError]:
-        """Test the switch for the farm.toml at `path`, as `farmctl apply` does. Empty if that file is invalid."""
+    async def edit_faults(self, path: Path) -> list[FarmError]:
+        """Test services and switch for the farm.toml at `path`, as `farmctl apply` does. Empty if it is invalid."""
         with suppress(FarmError):
-            return await asyncio.to_thread(lambda: list(lacking_flood(farmfile.load(path), self._config)))
+            edited, now = await asyncio.to_thread(farmfile.load, path), self._config
+            return await asyncio.to_thread(lambda: [*unknown_services(edited, now), *lacking_flood(edited, now)])
         return []
 
     def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:

@@ -3,16 +3,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, Refused
 from farmd.config import mirrorfile
 from farmd.config.farmconfig import Delivery, FarmConfig
-from farmd.host import addresses, interfaces
+from farmd.host import addresses, interfaces, systemd
 from farmd.joining import founding, frames
 from farmd.mirror.datapath.copystate import has_generation
+
+_SYSTEMD_S = 2.0
+"""How long a change waits for systemd to say whether it knows a unit."""
 
 
 def raise_if_new(found: Iterable[FarmError], known: Iterable[FarmError]) -> None:
@@ -96,6 +101,35 @@ def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[KernelError]:
         what = "unknown unicast" if floods else f"frames for {config.virtual_mac.hex(':')}"
         step = f'Let the switch flood {what} to the ports of all nodes, or use delivery = "directed"'
         yield KernelError(f'delivery "{config.delivery}"', cause, step)
+
+
+def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[Refused]:
+    """An error for each service that `config` adds to a module of `now`, if this server needs the unit and lacks it.
+
+    It finds nothing if systemd does not answer. Call it in a thread.
+    """
+    had = {one.name: one.services for one in now.modules}
+    me = config.me.name
+    if config.me not in config.nodes or not systemd.present():
+        return
+    mine = [one for one in config.modules if one.name in had and (one.pair is None or me in one.pair.nodes)]
+    with suppress(FarmError, TimeoutError):
+        for module in mine:
+            for unit in (one for one in module.services if one not in had[module.name]):
+                if asyncio.run(asyncio.wait_for(systemd.show(unit), _SYSTEMD_S)).load == "not-found":
+                    step = f"Correct the name in {module.source}, or first install the service there"
+                    yield Refused(f"module {module.name}", f'systemd on {me} knows no service "{unit}"', step)
+
+
+def services_warning(before: FarmConfig, after: FarmConfig) -> str:
+    """What `diff` and `apply` add for each service that a module loses; "" if no module loses one."""
+    kept = {one.name: one.services for one in after.modules}
+    return "".join(
+        f"\n\nfarmd stops the service {unit}: module {module.name} no longer names it"
+        for module in before.modules
+        for unit in module.services
+        if module.name in kept and unit not in kept[module.name]
+    )
 
 
 def delivery_warning(before: FarmConfig, after: FarmConfig) -> str:

@@ -105,7 +105,7 @@ class Daemon:
         """`reload` for files that were edited on this server. Such files get more checks than a revision does."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
-        for fault in () if self.farm is None else await self.farm.switch_faults(self._config_path):
+        for fault in () if self.farm is None else await self.farm.edit_faults(self._config_path):
             self.tell("config.rejected", str(fault))
             raise fault
         self.reload(None if self.farm is None else await self.farm.peers(), await self.view())

@@ -87,6 +87,20 @@ def test_nginx_is_found_served_and_restarted_when_it_is_killed(lab: Lab) -> None
     Farm(lab).wait("nginx serves again", lambda: answer(lab) == "node1\n")
 
 
+def test_a_mistyped_service_is_refused_and_nginx_serves_on(lab: Lab) -> None:
+    server = lab.server("node1")
+    file = server.path("/etc/farmd/modules/nginx/module.toml")
+    text = file.read_text()
+    file.write_text(text.replace('["nginx"]', '["ngnix"]'))
+    try:
+        assert "farmd stops the service nginx" in said(lab, "diff")
+        for verb in ("apply", "reload"):
+            assert 'knows no service "ngnix"' in server.run(["farmctl", verb]).stderr
+    finally:
+        file.write_text(text)
+    assert answer(lab) == "node1\n"
+
+
 def test_a_safekit_package_runs_unchanged_but_for_its_macro(lab: Lab, tmp_path: Path) -> None:
     package = tmp_path / "job.safe"
     with zipfile.ZipFile(package, "w") as archive:
