@@ -15,6 +15,7 @@ import typer
 
 from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.cli.configuration import AloneOption
+from farmd.cli.drain import warn_of_old_copies
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import SILENT
@@ -191,6 +192,7 @@ def give_up_lost(session: Session) -> None:
     if 2 * sum(voters) < len(voters):
         return  # A majority is there, also if this server has no lease at the moment.
     me = next(member["name"] for member in members if member["self"])
+    warn_of_old_copies(client, me)
     with suppress(Refused):  # There is a majority.
         client.ready(me, alone=True)
         wait_until(lambda: client.status().data["lease"]["valid"], _SERVES_S)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
@@ -11,7 +12,7 @@ import typer
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
-from farmd.cli.options import NodeArgument
+from farmd.cli.options import NodeArgument, YesOption, agree
 from farmd.cli.output import duration, envelope, note, say, say_json
 from farmd.cli.session import Session, verb, wait_until
 from farmd.model.nodes import LEAVE_WITHIN_S, SILENT, MemberState
@@ -96,6 +97,7 @@ def ready(
     alone: Annotated[
         bool, typer.Option("--alone", help="Serve without a majority; the lost servers must be off")
     ] = False,
+    yes: YesOption = False,
 ) -> None:
     """Give NODE new clients again, after `drain` or `leave`.
 
@@ -103,9 +105,29 @@ def ready(
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
     NODE was away. If NODE serves nobody when you give the order, its own open connections are reset, too.
+    The command warns of each such copy that is not primary now. At a terminal it then asks first.
     """
-    answer = session.client().ready(node, alone=alone)
+    client = session.client()
+    if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():
+        agree("Go on?")
+    answer = client.ready(node, alone=alone)
     session.show(answer, answer.data["text"])
+
+
+def warn_of_old_copies(client: Client, node: str) -> bool:
+    """Say which mirror modules may lose writes if `node` goes on alone. Returns whether there are any."""
+    answer = client.status()
+    if answer.node != node:
+        return False  # farmd refuses the order: only that node itself takes it.
+    primary = {each["name"] for each in answer.data.get("mirrors", ()) if each["role"] == "primary"}
+    pairs = {name: pair for name, pair in answer.data.get("pairs", {}).items() if node in pair and name not in primary}
+    for name, pair in pairs.items():
+        other = next(each for each in pair if each != node)
+        note(
+            f"farmctl: warning: module {name} may start with an old copy, because {node} is not its primary now. "
+            f"All that {other} wrote without {node} would be lost. If you can, start {other} instead"
+        )
+    return bool(pairs)
 
 
 @verb(any_node=True)

@@ -327,14 +327,16 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
         return f"Wait: {me} has just started{unheard}. Look again in {_JUST_STARTED_S} s at the latest", ""
     roll = roll_in_force(config, report)
     heard = {NodeId(member["number"]) for member in members if member["state"] not in SILENT}
+    copies = [module.name for module in config.modules if module.pair is not None and me in module.pair.nodes]
+    loss = f". With that order, all that was written to {listed(copies)} without {me} is lost" if copies else ""
     if not report.founded or not away or roll.quorum(heard):
         text = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
         if away or not report.founded:
             return text, ""
         alone = f"If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
-        return f"{text}. {alone}", "alone"
+        return f"{text}. {alone}{loss}", "alone"
     alone = f"Only if they are off for good, run `farmctl ready {me} --alone`: if they run, clients are served twice"
-    return f"Start {listed(away)}, or mend the network. {alone}", "alone"
+    return f"Start {listed(away)}, or mend the network. {alone}{loss}", "alone"
 
 
 def _member_problems(

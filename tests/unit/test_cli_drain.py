@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import itertools
 import json
 import signal
@@ -16,7 +17,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
 from farmd.cli.members import _or_keep
 from farmd.cli.session import Session
-from farmd.model.answers import FarmStatus
+from farmd.model.answers import FarmStatus, MirrorData
 from tests.unit.fakefarmd import Served, farm_status, line_of, running_farmctl, serving
 
 
@@ -253,3 +254,37 @@ def test_a_refused_removal_leaves_the_node_as_it_was(farm: Served, before: str) 
     with pytest.raises(Refused), _or_keep(Session(socket=farm.path), member):
         raise Refused("the configuration", "somebody else is changing it right now", "Wait")
     assert there["state"] == before
+
+
+@pytest.mark.parametrize(
+    ("role", "typed", "options", "goes_on"),
+    [
+        ("waiting", "n", (), False),
+        ("waiting", "y", (), True),
+        ("waiting", "n", ("--yes",), True),
+        ("waiting", None, (), True),
+        ("primary", "n", (), True),
+    ],
+)
+def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
+    farm: Served,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    role: str,
+    typed: str | None,
+    options: tuple[str, ...],
+    goes_on: bool,
+) -> None:
+    mirror = MirrorData(name="db", role=role, in_sync=False, directory="/srv", why="", wanted=True, serving=False)
+    farm.backend.current["mirrors"] = [mirror]
+    farm.backend.current["pairs"] = {"db": ["node1", "node2"], "elsewhere": ["node2", "node3"]}
+    monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+    monkeypatch.setattr("sys.stdin.isatty", lambda: typed is not None)
+
+    assert (ctl(farm, "ready", "node1", "--alone", *options) == 0) == goes_on
+
+    assert farm.backend.asked == [("ready", "node1", "alone")] * goes_on
+    said = " ".join(capsys.readouterr().err.split())
+    assert ("module db" in said and "node2 wrote without node1 would be lost" in said) == (role != "primary")
+    assert "elsewhere" not in said

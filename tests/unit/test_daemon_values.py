@@ -7,7 +7,7 @@ import json
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from scapy.layers.inet import ICMP, IP, TCP, UDP, IPerror
@@ -277,6 +277,18 @@ def test_a_node_that_has_just_started_is_not_told_to_serve_alone(others: MemberS
 
     assert first["next_step"].startswith("Wait: node1 has just started") == (not order)
     assert (first["order"], "--alone" in first["next_step"]) == (order, bool(order))
+
+
+@pytest.mark.parametrize("nodes", [("node1", "node2"), ("node2", "node3")])
+def test_the_advice_to_serve_alone_names_what_a_copy_here_may_lose(nodes: tuple[str, str]) -> None:
+    module = MagicMock()
+    module.name, module.pair.nodes = "db", nodes
+    config = replace(farms.config(), modules=(module,))
+
+    shown = farm_status(config, farms.report(None, deadline_ns=0), NOW_NS, LocalFacts(()))["problems"]
+
+    step = next(one["next_step"] for one in shown if one.get("order") == "alone")
+    assert ("written to db without node1 is lost" in step) == ("node1" in nodes)
 
 
 def test_who_waits_to_be_let_in_is_not_told_to_serve_alone() -> None:
