@@ -8,6 +8,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError, option_to
 from farmd.config.mirrorfile import MirrorConfig
+from farmd.daemon.mirrorproblems import module_split_advice
 from farmd.modules.machine import Obstacle
 from farmd.modules.takeover import CopyRole, CopySeen
 
@@ -75,7 +76,7 @@ def seen_of(status: Mapping[str, Any], why: str) -> CopySeen:
 def _way_out(status: Mapping[str, Any]) -> str:
     """What a person can order if nothing else makes this copy serve again."""
     if status["split"]:
-        return f"Run `farmctl mirror resync {status['name']} --give-up` on the server whose changes shall be lost"
+        return module_split_advice(status["name"])
     if status.get("barred"):
         return "Mend that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):

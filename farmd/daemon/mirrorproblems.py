@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
 from farmd.model.answers import ProblemData
@@ -24,8 +24,21 @@ def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         yield ProblemData(severity="error", text=f"mirror {status['name']}: {trouble}", next_step=step)
 
 
-def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
-    """What a person should look at, beside `cover_problems`. Nothing if the mirror is not meant to run."""
+def module_split_advice(name: str) -> str:
+    """The steps that end the split brain of a module. `demote` is refused while the application runs."""
+    return (
+        f"Choose the server whose changes shall be lost. Only if it is primary, run `farmctl module stop {name}` and "
+        f"`farmctl mirror demote {name}` there. Run `farmctl mirror resync {name} --give-up` there. "
+        f"If the server that you keep is not primary, run `farmctl module prim {name} --accept stale` on it. "
+        f"If you stopped the module, run `farmctl module start {name}` where you stopped it"
+    )
+
+
+def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> Iterator[ProblemData]:
+    """What a person should look at, beside `cover_problems`. Nothing if the mirror is not meant to run.
+
+    `modules`: the names of the mirrors that belong to a module.
+    """
     if not status["wanted"]:
         return
     name = f"mirror {status['name']}"
@@ -37,6 +50,8 @@ def mirror_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
         demote = f"Only if that side is primary, run `farmctl mirror demote {status['name']}` there"
         give_up = f"run `farmctl mirror resync {status['name']} --give-up` there"
         step = f"Choose the side to give up. {demote}. Then {give_up}"
+        if status["name"] in modules:
+            step = module_split_advice(status["name"])
         yield ProblemData(severity="error", text=f"{name}: split brain, both sides have changes", next_step=step)
     elif status.get("full"):
         yield ProblemData(severity="error", text=f"{name}: its disk has no room left", next_step="Make room on it")

@@ -124,11 +124,11 @@ class Mirrors(Part):
     async def show(self) -> PartStatus:
         """Every mirror of this server, and its problems. A mirror that is not wanted can only lack a cover."""
         found = await asyncio.gather(*(self.status(name) for name in self._names()))
-        explained = {name for name, is_so in self.is_explained.items() if is_so()}
+        skipped = {name for name, is_so in self.is_explained.items() if is_so()}
         problems = [(each, one) for each in found for one in cover_problems(each)]
-        problems += ((each, one) for each in found if each["name"] not in explained for one in mirror_problems(each))
+        problems += ((it, one) for it in found if it["name"] not in skipped for one in mirror_problems(it, self.nodes))
         told = [{**one, "module": each["name"], **self._about(each, one)} for each, one in problems]
-        brief = [{**each, "why": "it does not start"} if each["name"] in explained else each for each in found]
+        brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
         return PartStatus(brief, cast(list[ProblemData], told))
 
     # ---- for modules ----

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from farmd.base.errors import Refused
-from farmd.config.mirrorfile import Directory, MirrorConfig
+from farmd.config.mirrorfile import MODULE_KEYS, Directory, MirrorConfig
 from farmd.mirror.node.failover import FailoverCheck
 from farmd.mirror.node.noprimary import PrimaryWatch
 from farmd.mirror.protocol.arbiter import Register
@@ -119,3 +120,14 @@ def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> N
     watch.note(None)
     watch.note(None)
     assert agent.publish_event.call_count == 1
+
+
+@pytest.mark.parametrize("keys", [MODULE_KEYS, "own-keys"])
+def test_only_a_mirror_without_a_module_is_told_to_mend_its_arbiter(tmp_path: Path, keys: str) -> None:
+    one, _ = _pair()
+    one.folder, one.config = tmp_path / "mirrors" / "db", replace(one.config, keys=str(tmp_path / keys))
+    one.arbiter.read.return_value = Register(Generation(3, 1))
+    asyncio.run(one.failover.read())
+
+    assert f"generation {NOW}" in one.failover.trouble()
+    assert ("mirror.toml" in one.failover.trouble()) == (keys != MODULE_KEYS)

@@ -33,6 +33,23 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     assert "promote" not in problem["next_step"]
 
 
+def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_path: Path) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    process = mirrors._processes["m"] = AsyncMock(trouble="", hangs=False)
+    process.ask.return_value = {"data": FALSE | {"name": "m", "role": "waiting", "why": "", "split": True}}
+
+    def commands() -> list[str]:
+        (problem,) = asyncio.run(mirrors.show()).problems
+        return problem["next_step"].replace("farmctl ", "").split("`")[1::2]
+
+    give_up = ["mirror demote m", "mirror resync m --give-up"]
+    assert commands() == give_up
+    mirrors.nodes["m"] = ("node1", "node2")
+    assert commands() == ["module stop m", *give_up, "module prim m --accept stale", "module start m"]
+
+
 def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
     """Its node 1 may well be the server node3."""
 

@@ -98,6 +98,8 @@ class FailoverCheck:
             f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If that lasts, the nodes do "
             "not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
+        if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
+            lacks = f"has generation {mine}, but the arbiter has recorded {found}, as after a forced start"
         self._note(arbiter, lacks if is_lacking else "")
         return register
 
