@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -34,6 +35,8 @@ _TRIAL_POLL_S = 0.5
 _LONGEST_S = 120.0
 _ANSWER_S = 90.0
 """How long an application that was started may take until it answers clients."""
+_REACH_S = 15.0
+"""How long an application that is well on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _DONE, _FAILED = "module.drilled", "module.drill_failed"
 
@@ -66,7 +69,10 @@ class DrillDesk(Part):
             try:
                 await (self._try(module, second, by) if only_standby else self._drill(module, first, second, by))
             except FarmError as error:
-                now = _said(await self._states(module))
+                states = await self._states(module)
+                now = _said(states)
+                if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
+                    now += f". To move it back, run `farmctl module swap {module}` on {second}"
                 self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
 
     async def _begin(self, request: Request) -> Operation:
@@ -83,11 +89,18 @@ class DrillDesk(Part):
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
-        path, ways = f"/v1/drills/{quote(module, safe='')}/swap", []
-        for source, target in ((first, second), (second, first)):
-            await self._nodes.call(source, "POST", path, {}, within_s=_LONGEST_S, caller=by)
-            await self._wait(module, {target: _SERVES, source: _FOLLOWS})
-            ways.append(await self._timed(source, path))
+        await self._swap(module, first, second, by)
+        try:
+            there = await self._timed(module, first, second)
+        except FarmError as error:
+            back = f"The drill has moved it back to {first}"
+            try:
+                await self._swap(module, second, first, by)
+            except FarmError as hindrance:
+                back = f"The drill could not move it back: {hindrance.cause}"
+            raise FarmError(f"module {module}", f"{error.cause}. {back}", "See `farmctl status`") from error
+        await self._swap(module, second, first, by)
+        ways = (there, await self._timed(module, second, first))
         pauses_ms = [way["pause_ms"] for way in ways]
         waited, asked = listed([f"{pause} ms" for pause in pauses_ms]), ways[0]["asked"]
         seen = f"clients waited {waited} for an answer at {asked}" if asked else f"no node served it for {waited}"
@@ -106,12 +119,22 @@ class DrillDesk(Part):
         with suppress(OSError):  # The event has the result, even if the file lacks it.
             self._disk.do(partial(replace_file, self._file, json.dumps(self._last).encode()))
 
-    async def _timed(self, node: str, path: str) -> TimedSwapData:
+    async def _swap(self, module: str, source: str, target: str, by: Caller) -> None:
+        await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)
+        await self._wait(module, {target: _SERVES, source: _FOLLOWS})
+
+    async def _timed(self, module: str, node: str, primary: str) -> TimedSwapData:
         """Wait for what `node`, the old primary, has measured. The new primary is ready before it answers clients."""
+        unwell_s = time.monotonic()
         for _ in range(round(_ANSWER_S / _POLL_S)):
-            way: TimedSwapData = (await self._nodes.call(node, "GET", path)).data
+            way: TimedSwapData = (await self._nodes.call(node, "GET", _swap_path(module))).data
             if not way["running"]:
                 break
+            if not (await self._nodes.call(primary, "GET", module_path(module))).data["serving"]:
+                unwell_s = time.monotonic()
+            elif time.monotonic() - unwell_s > _REACH_S:
+                cause = f"it is well on {primary}, but does not answer {node}: {way['trouble']}"
+                raise FarmError("its new primary", f"{cause}. See the firewall of {primary}", "Open the port")
             await asyncio.sleep(_POLL_S)
         if way["trouble"] or way["running"]:
             cause = f"it does not answer {node}: {way['trouble'] or f'no answer came within {_ANSWER_S:g} s'}"
@@ -160,6 +183,10 @@ class DrillDesk(Part):
         except TimeoutError as error:
             step = f"See `farmctl module log {module}`"
             raise TimedOut(f"module {module}", f"after {_LONGEST_S:g} s {_said(states)}", step) from error
+
+
+def _swap_path(module: str) -> str:
+    return f"/v1/drills/{quote(module, safe='')}/swap"
 
 
 def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:

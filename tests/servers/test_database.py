@@ -100,6 +100,22 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
     assert max(json.loads(said)["data"]["pauses_ms"]) == pytest.approx((last_ns - first_ns) / 1e6, rel=0.3, abs=300)
 
 
+def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_path: Path) -> None:
+    here = primary(lab)
+    in_order(lab, here)
+    wall = "table inet wall { chain in { type filter hook input priority 0; iif != lo tcp dport 5432 drop; }; }"
+    with committing_clients(lab, tmp_path) as commits:
+        database.must(lab, other(here), "nft", wall)
+        try:
+            failed = lab.server(here).run(["farmctl", "drill", "db", "--yes"])
+            assert failed.returncode == ExitCode.FAILED
+            said = " ".join(failed.stderr.split())
+            assert f"See the firewall of {other(here)}. The drill has moved it back to {here}" in said
+            goes_on(lab, commits)
+        finally:
+            database.must(lab, other(here), "nft", "delete table inet wall")
+
+
 def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: Path) -> None:
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:

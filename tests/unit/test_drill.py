@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError, NotFound, Refused
 from farmd.client import Answer
-from farmd.daemon import api
+from farmd.daemon import api, drill
 from farmd.daemon.drill import DrillDesk
 from farmd.model.callers import STRANGER, Caller
 from tests.unit.fakefarmd import FakeFarmd
@@ -30,11 +30,16 @@ class ClusterOfThree:
         self.swapped: list[str] = []
         self.timed = {"asked": "192.0.2.1:5432", "running": False, "pause_ms": PAUSE_MS, "trouble": ""}
         self.troubles = dict.fromkeys(self.states, "")
+        self.serving, self.refuses = True, ""
 
     async def call(
         self, node: str, method: str, path: str, *_: Mapping[str, Any], within_s: float = 5.0, caller: Caller = STRANGER
     ) -> Answer[Any]:
         assert method == "GET" or caller.name.startswith("a drill by "), "stories name who gave the order"
+        if path == "/v1/modules/db":
+            return Answer({"serving": self.serving and self.states[node] == "PRIM"}, node, "", (), {})
+        if node == self.refuses:
+            raise Refused("module db", "its peer is drained", "")
         assert (path, self.states[node]) == ("/v1/drills/db/swap", "PRIM" if method == "POST" else "SECOND")
         if method == "POST" and not any(self.troubles.values()):
             self.swapped.append(node)
@@ -90,6 +95,35 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
 def test_a_drill_fails_and_says_why(tmp_path: Path, of_client: str, of_module: str, said: str) -> None:
     cluster = ClusterOfThree()
     cluster.timed["trouble"], cluster.troubles["node2"] = of_client, of_module
+    assert said in failure(cluster, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("serving", "said"), [(True, "See the firewall of node2"), (False, "it does not answer node1: silence")]
+)
+def test_a_drill_without_an_answer_moves_the_module_back_and_ends_early_only_if_it_is_well(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, serving: bool, said: str
+) -> None:
+    monkeypatch.setattr(drill, "_REACH_S", 0.1)
+    monkeypatch.setattr(drill, "_ANSWER_S", 0.5)
+    cluster = ClusterOfThree()
+    cluster.timed |= {"running": True, "trouble": "silence"}
+    cluster.serving = serving
+    text = failure(cluster, tmp_path)
+    assert f"{said}. The drill has moved it back to node1. Now node1 is PRIM" in text
+    assert "module swap" not in text
+
+
+def test_a_drill_that_cannot_move_the_module_back_names_the_command(tmp_path: Path) -> None:
+    cluster = ClusterOfThree()
+    cluster.timed["trouble"], cluster.refuses = "silence", "node2"
+    text = failure(cluster, tmp_path)
+    assert "silence. The drill could not move it back: its peer is drained" in text
+    assert text.endswith("run `farmctl module swap db` on node2")
+
+
+def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
+    """Run a drill that must fail, and return what it says."""
     told: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
     desk = DrillDesk(cluster, lambda kind, text, _=None: told.put_nowait((kind, text)), tmp_path / "drills.json")  # type: ignore[arg-type]
 
@@ -103,4 +137,4 @@ def test_a_drill_fails_and_says_why(tmp_path: Path, of_client: str, of_module: s
 
     kind, text = asyncio.run(asyncio.wait_for(story(), 30))
     assert kind == "module.drill_failed"
-    assert said in text
+    return text
