@@ -168,7 +168,7 @@ def test_what_was_synced_survives_the_loss_of_both_nodes_power_on_either() -> No
 def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
     """A half-synced copy leads nobody; what was acknowledged alone is there when its node is back."""
     dice = random.Random(SEED)
-    with TwoNodes("fpr", disks={1: "512M", 2: "512M"}) as nodes:
+    with TwoNodes("fpr", disks={1: "512M", 2: "512M"}, rate_bytes_s=20 * MB) as nodes:
         one, two = nodes.nodes
         begin(nodes)
         for _ in range(3):
