@@ -59,6 +59,16 @@ def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
         yield Path(through_for_others(fd))
 
 
+def shut_out_others(folder: Path) -> None:
+    """Let only root use `folder`, even through a descriptor that is open already. Raises OSError.
+
+    Call this before `cp -a` fills a user's folder; cp gives the folder its owner and mode last. Otherwise: 1. the user
+    exchanges a new name with a file of root's; 2. cp sets the owner by name, and so gives him that file.
+    """
+    os.chown(folder, os.geteuid(), -1)
+    folder.chmod(0o700)
+
+
 def real_path(path: Path, followed: list[Path] | None = None) -> Path:
     """`path` without symbolic links. Its last folders may be missing. Raises OSError.
 

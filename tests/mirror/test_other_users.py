@@ -141,6 +141,34 @@ def test_a_restore_follows_no_link_that_comes_while_it_copies(top: Path) -> None
     assert os.listdir(top / "etc/main") == ["shadow"]
 
 
+@pytest.mark.parametrize("what", ["snapshot", "image"])
+def test_the_owner_renames_nothing_while_cp_fills_his_folders(top: Path, what: str) -> None:
+    """cp sets owners by name. So it gave him a file of root's that he had moved to such a name."""
+    main, execute, tries = top / "15/main", subprocess.run, []
+    (main / "base").mkdir()
+    os.chown(main / "base", USER, USER)
+    before = [(one.stat().st_uid, one.stat().st_mode) for one in (main, main / "base")]
+
+    def meddled(command: list[str], **options: Any) -> Any:
+        for folder in filter(Path.exists, (main, main / "base")):
+            tries.append(execute(["mkdir", "new"], cwd=folder, user=USER, capture_output=True).returncode)
+        return execute(command, **options)
+
+    async def restore(kept: snapshot.CopySnapshot) -> None:
+        await make(kept)
+        with patch.object(subprocess, "run", meddled):
+            await kept.restore()
+
+    if what == "snapshot":
+        asyncio.run(restore(snapshot_of(top)))
+    else:
+        pack(main, SIZE, top / "m")
+        with patch.object(subprocess, "run", meddled):
+            unpack(main, top / "m")
+    assert set(tries) == {1}
+    assert [(one.stat().st_uid, one.stat().st_mode) for one in (main, main / "base")] == before
+
+
 @pytest.mark.parametrize("name", ["shadow", "files"])
 def test_a_folder_of_roots_that_got_the_snapshots_name_is_not_removed(top: Path, name: str) -> None:
     (top / "etc/main/shadow").rename(top / "etc/main" / name)

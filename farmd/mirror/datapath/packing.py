@@ -23,6 +23,7 @@ from farmd.base import libc
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, KernelError, Refused, reason
 from farmd.base.handles import scoped, through_for_others
+from farmd.base.links import shut_out_others
 from farmd.base.phrases import in_bytes
 from farmd.base.walk import names_below
 from farmd.config.mirrorfile import IMAGE_FILE
@@ -75,10 +76,15 @@ def unpack(backing: Path, folder: Path) -> None:
         _check_room(inside, backing)
         replace_file(folder / UNPACKING, b"")
         try:
+            shut_out_others(backing)
+            _remove_copies(backing, folder)  # The owner may have made a folder since the first look.
             with without_links(backing) as target:
                 _copy(inside, target)
         except (FarmError, OSError):
             _remove_copies(backing, folder)
+            top = inside.stat()
+            os.chown(backing, top.st_uid, -1)
+            backing.chmod(stat.S_IMODE(top.st_mode))
             raise
     (backing / IMAGE_FILE).unlink()
     sync_folder(backing)

@@ -33,7 +33,7 @@ from farmd.base import btrfs
 from farmd.base.durable import replace_file, sync_folder
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.handles import scoped
-from farmd.base.links import private_folder
+from farmd.base.links import private_folder, shut_out_others
 from farmd.base.phrases import counted
 from farmd.config.mirrorfile import MirrorConfig
 from farmd.mirror.datapath.beneath import remove_private, remove_tree, sync_file_system
@@ -287,14 +287,17 @@ def _clear_names(source: Path, target: Path) -> None:
     """Remove from `target` each name that `source` has, unless it is a folder in both. Raises OSError.
 
     If `target` has a symbolic link where `source` has a folder, the link is removed before any name below it is looked
-    at. So nothing outside `target` is touched.
+    at. So nothing outside `target` is touched. The folders that stay are root's alone until cp has filled them.
     """
+    shut_out_others(target)
     for path, about in _walk(source):
         with suppress(FileNotFoundError):
             if not stat.S_ISDIR((target / path).lstat().st_mode):
                 (target / path).unlink()
             elif not stat.S_ISDIR(about.st_mode):
                 remove_tree(target / path)
+            else:
+                shut_out_others(target / path)
 
 
 def can_share(place: Path) -> bool:
