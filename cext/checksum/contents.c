@@ -192,7 +192,7 @@ static int ask(struct target *target, struct slot *slot, struct buffer *body, co
 {
 	struct segment_request request = {.request = slot->number,
 					  .version = slot->job->version,
-					  .flags = slot->flags | (target->writes ? 0 : SEGMENT_COMPARE),
+					  .flags = slot->flags | (target->writes ? 0 : SEGMENT_COUNT_ONLY),
 					  .offset = slot->offset,
 					  .length = slot->length,
 					  .digests = (const unsigned char *)digests,

@@ -22,8 +22,8 @@ enum folder_flag {
 	FOLDER_FORCE = 1 // must be listed, whatever its digest
 };
 enum segment_flag {
-	SEGMENT_COMPARE = 1, // count what differs, and send no data
-	SEGMENT_ZEROS = 2    // the target has zeros there, so it sends no digests
+	SEGMENT_COUNT_ONLY = 1, // count what differs, and send no data
+	SEGMENT_ZEROS = 2	// the target has zeros there, so it sends no digests
 };
 enum segment_status {
 	SEGMENT_OK = 0,

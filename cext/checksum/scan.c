@@ -133,7 +133,7 @@ static struct digest entry_digest(const struct secret *secret, const struct entr
 	return digest_of(secret, words, 10 * 8 + entry->name_length);
 }
 
-static void expect(void *context, struct entry *entry)
+static void stamp_and_prefetch(void *context, struct entry *entry)
 {
 	struct scan *scan = context;
 
@@ -193,7 +193,7 @@ static int visit_stamp(void *context, int folder, const struct entry *entry, str
 
 static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_visit visit)
 {
-	struct tree_visitor visitor = {expect, visit};
+	struct tree_visitor visitor = {stamp_and_prefetch, visit};
 	struct entry self;
 	AUTO_CLOSE int fd = tree_open_folder(root, scan->folder);
 	int result;
@@ -203,7 +203,7 @@ static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_
 	if (fd < 0 || tree_stat(fd, "", &self))
 		return -1;
 	scan->inode = self.local.inode;
-	expect(scan, &self);
+	stamp_and_prefetch(scan, &self);
 	result = visitor.visit(scan, fd, &self, scratch);
 	return result ? result : tree_each_expected(fd, scratch, &visitor, scan);
 }

@@ -36,7 +36,7 @@ static int is_hole(int fd, uint64_t offset, size_t length)
 static int send_neighbours(struct job *job, uint64_t offset, const unsigned char *data, size_t length, int zeros)
 {
 	job->differing += length;
-	if (job->wanted->flags & SEGMENT_COMPARE || !length)
+	if (job->wanted->flags & SEGMENT_COUNT_ONLY || !length)
 		return 0;
 	job->body->used = 0;
 	put_u32(job->body, job->wanted->request);
@@ -64,7 +64,7 @@ static int block_differs(struct job *job, uint64_t offset, const unsigned char *
 }
 
 // Compares one buffer of data, and gathers neighbouring blocks that differ into one frame.
-static int compare_buffer(struct job *job, uint64_t offset, const unsigned char *data, size_t length)
+static int send_differing_blocks(struct job *job, uint64_t offset, const unsigned char *data, size_t length)
 {
 	size_t from = 0, at = 0;
 	int open = 0, open_zeros = 0;
@@ -115,7 +115,7 @@ static int compare_by_reading(struct job *job, uint64_t offset, size_t want, str
 		return -1;
 	if ((size_t)have < want)
 		return 1;
-	if (!compare_buffer(job, offset, scratch->data, want))
+	if (!send_differing_blocks(job, offset, scratch->data, want))
 		return 0;
 	errno = ECANCELED;
 	return -1;
@@ -160,7 +160,7 @@ static int compare_range(struct job *job, uint64_t offset, uint64_t length, stru
 }
 
 // For a range in which the target has zeros. Skips the holes of the source's file, because those are equal.
-static int compare_data(struct job *job, struct scratch *scratch)
+static int compare_with_zeros(struct job *job, struct scratch *scratch)
 {
 	uint64_t at = job->wanted->offset, end = at + job->wanted->length;
 
@@ -206,7 +206,7 @@ static uint8_t compare(struct job *job, struct scratch *scratch, int *code)
 		return SEGMENT_GONE;
 	if (wanted->offset + wanted->length > entry.meta.size)
 		return SEGMENT_CHANGED;
-	int result = wanted->flags & SEGMENT_ZEROS ? compare_data(job, scratch)
+	int result = wanted->flags & SEGMENT_ZEROS ? compare_with_zeros(job, scratch)
 						   : compare_range(job, wanted->offset, wanted->length, scratch);
 	*code = errno;
 	if (result < 0)

@@ -90,7 +90,7 @@ class DataPath:
         if (True, extent, 0) not in self.reported:
             self.reported.add((True, extent, 0))
             self.event()
-            self.log.coarse(extent)
+            self.log.note_coarse(extent)
             self.write()
 
     def fine(self, extent: Extent, mask: int) -> None:
@@ -214,7 +214,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
     log = ActivityLog(Bounds(extents=3))
     for number in range(10):
         log.reached(number)
-        log.coarse(Extent(ExtentKind.INODE, b"file-%d" % number))
+        log.note_coarse(Extent(ExtentKind.INODE, b"file-%d" % number))
     assert log.everything
     assert log.wants_dump
     assert log.take_dump().everything
@@ -229,7 +229,7 @@ def test_too_much_becomes_everything_until_a_checkpoint() -> None:
 def test_what_is_inherited_is_everything_for_the_journal_alone() -> None:
     log = ActivityLog(Bounds(), Bitmap())
     log.mark_unsynced_data()
-    log.coarse(LARGE[0])
+    log.note_coarse(LARGE[0])
     assert log.take_dump().everything
     assert not log.everything
     log.received_is_synced()
@@ -472,7 +472,7 @@ def test_what_changes_in_a_hot_extent_after_a_failed_write_stays_in_the_journal(
     clear(file := tmp_path / "journal", MIRROR)
     keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, lambda _: failed.set(), print)
     with keeper.changing() as log:
-        log.coarse(hot := Extent(ExtentKind.DATA, handle))
+        log.note_coarse(hot := Extent(ExtentKind.DATA, handle))
     monkeypatch.setattr(JournalFile, "_write", Mock(side_effect=OSError(errno.EIO, "the disk")))
     path.report(EventKind.DATA, length=4096, handle=pack(1, b"other"), waits=True)
     assert failed.wait(30)

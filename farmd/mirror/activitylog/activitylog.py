@@ -157,8 +157,8 @@ class ActivityLog:
         """The calls that follow belong to the event with this number."""
         self._number = max(number, self._number)
 
-    def coarse(self, extent: Extent, where: Place | None = None) -> None:
-        """A change in `extent` waits until the journal has this event."""
+    def note_coarse(self, extent: Extent, where: Place | None = None) -> None:
+        """Note that `extent` is about to change. The change waits until the journal has this event."""
         if self._skips():
             return
         self._note(extent, where)

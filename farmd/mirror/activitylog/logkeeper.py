@@ -251,7 +251,7 @@ class LogKeeper:
             case EventKind.INODE | EventKind.WHOLE:
                 self._mark(event, {Extent(ExtentKind[event.kind.name], handle): 1}, where)
             case EventKind.NAMES:
-                log.coarse(Extent(ExtentKind.NAMES, handle))
+                log.note_coarse(Extent(ExtentKind.NAMES, handle))
             case EventKind.NAME:
                 self._mark(event, {extent_of_name(handle, event.name): 1}, None)
             case EventKind.OVERFLOW:
@@ -275,7 +275,7 @@ class LogKeeper:
     def _mark(self, event: DataEvent, extents: dict[Extent, int], where: Place | None) -> None:
         for extent, mask in extents.items():
             if event.waits:
-                self._log.coarse(extent, where)
+                self._log.note_coarse(extent, where)
             else:
                 self._log.fine(extent, mask, where)
 

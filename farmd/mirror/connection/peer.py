@@ -114,8 +114,8 @@ class MirrorPeer:
     def on_stream_end(self, why: str) -> None:
         """The primary's stream has ended: drop the peer. If the peer closed it, wait for its last messages first.
 
-        Without that wait: 1. the peer says `takes-over` and closes both connections; 2. the stream's end arrives first,
-        and this node goes on alone, though no client reaches it. The control connection's end ends the wait.
+        Without that wait: 1. the peer gets the clients, says `takes-over`, and closes both connections; 2. the stream's
+        end arrives first, and this node goes on alone without clients. The control connection's end ends the wait.
         """
         control = self.control
         if why == _CLOSED_BY_PEER:

@@ -43,7 +43,8 @@ class NodeJournal:
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
         self._untrusted, self._bypassed = FlagFile(folder / UNTRUSTED), FlagFile(folder / BYPASSED)
-        self._compare_all, self._verified = FlagFile(folder / MUST_COMPARE_ALL), FlagFile(folder / VERIFY_FINDING)
+        self._compare_all = FlagFile(folder / MUST_COMPARE_ALL)
+        self._verify_finding = FlagFile(folder / VERIFY_FINDING)
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
         """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
         self.has_unsynced_data = False
@@ -53,7 +54,7 @@ class NodeJournal:
         """
         self._opened, self._file_systems = ExitStack(), list[int]()
         self._syncing = threading.Lock()
-        """One thread syncs at a time. Linux reports a failure only once, so the next thread must find the flag set."""
+        """One thread syncs at a time. Linux reports a failure only once, so the next thread must see UNTRUSTED set."""
         self._has_failed = False
         """`distrust` has been called. This keeps the copy untrusted even if the flag UNTRUSTED could not be written."""
         self._has_failed_anew = False
@@ -102,7 +103,7 @@ class NodeJournal:
         """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
 
         With `ends_resync` it also raises for an earlier failure that the resync has not mended. Otherwise: 1. a resync
-        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends, and clears the flag.
+        begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends and clears UNTRUSTED.
         """
         with self._syncing:
             try:
@@ -132,11 +133,11 @@ class NodeJournal:
 
         A verify drops the secondary's cached pages, but not the primary's. After a swap the old primary is the target.
         """
-        return self.is_untrusted or self._verified.is_set
+        return self.is_untrusted or self._verify_finding.is_set
 
     @property
     def bypassed(self) -> str:
-        """The directory that something has used without the mirror; "" if there is none."""
+        """The directory that programs may have used without the mirror; "" if there is none."""
         if not self._bypassed.is_set:
             return ""
         return os.fsdecode(self._bypassed.detail) or "a replicated directory"  # A damaged flag names none.

@@ -143,7 +143,7 @@ class DiskHangs:
 
 @dataclass(frozen=True, slots=True)
 class CopyTouched:
-    """Somebody unmounted the cover that hides a directory, so programs could write to the copy unreplicated."""
+    """Programs may have written to the copy without the mirror: its cover was gone, or the flag BYPASSED is set."""
 
     path: str
 

@@ -95,7 +95,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
         # interrupted, the target has the generation `base`; if its copy is still unchanged, it keeps its old
         # generation. So both generations become bases.
-        base = Generation(0, state.draw_tag())
+        base = Generation(0, state.draw_tag())  # Epoch 0 marks a copy that is given up.
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False

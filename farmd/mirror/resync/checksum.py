@@ -133,7 +133,7 @@ class PassProgress:
     @classmethod
     def read(cls, told: Mapping[str, int]) -> PassProgress:
         """Read the counters of another process. That process may run another release, with more or fewer counters."""
-        counters = dict(told)  # A hostile peer may send anything; this raises TypeError or ValueError.
+        counters = dict(told)  # TypeError or ValueError if a peer has sent no table. The values are not checked.
         return cls(**{name: counters.get(name, 0) for name in cls.__dataclass_fields__})
 
     @property

@@ -171,7 +171,7 @@ class LogResync:
         if extents := list(extents_of_names(self._root, paths)):
             with self._keeper.changing_for("the resync") as log:
                 for extent in extents:
-                    log.coarse(extent)
+                    log.note_coarse(extent)
 
     def _take(self) -> None:
         self._round_began = time.monotonic()

@@ -223,7 +223,7 @@ class SimDataPath:
             whole = coarse(extent)
             if (whole, 0) not in self._reported:
                 self._reported.add((whole, 0))
-                self._asked = self.tell(partial(log.coarse, whole))
+                self._asked = self.tell(partial(log.note_coarse, whole))
             if self.state is not MountState.PAIRED and cell not in self._reported:
                 self._reported.add(cell)
                 self.tell(partial(log.fine, extent, bit))
@@ -231,7 +231,7 @@ class SimDataPath:
             old = self.disk.content[NAME]
             op.versions[NAME] = new = self.host.world.ledger.new_version(old)
             for version in reported_whole(old, new):
-                self._asked = self.tell(partial(log.coarse, Extent(ExtentKind.WHOLE, handle_of_version(version))))
+                self._asked = self.tell(partial(log.note_coarse, Extent(ExtentKind.WHOLE, handle_of_version(version))))
         op.announced = self._asked
 
     def _send_op(self, op: Op, kind: str) -> None:

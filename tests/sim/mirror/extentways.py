@@ -13,7 +13,7 @@ from tests.sim.arrows import Arrows
 from tests.sim.patching import patched
 
 _CHANGES = (
-    "coarse",
+    "note_coarse",
     "fine",
     "mark_everything",
     "peer_lost",

@@ -94,7 +94,7 @@ def _always(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
 
 
 _coarse, _recover, _settled, _cool = (
-    ActivityLog.coarse,
+    ActivityLog.note_coarse,
     ActivityLog._recover,
     ActivityLog.checkpointed,
     ActivityLog.cool,
@@ -277,7 +277,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.CLAIM_TAKEN_UP: [(claims, "_granted", _taken_up)],
     Mutant.READING_BELIEVED: [(claims, "on_register", _believed)],
     Mutant.HANDOVER_FORGOTTEN: [(execution, "_refusal", _hand_forgotten)],
-    Mutant.MARK_AFTER_WRITE: [(ActivityLog, "coarse", _in_memory_only)],
+    Mutant.MARK_AFTER_WRITE: [(ActivityLog, "note_coarse", _in_memory_only)],
     Mutant.MASK_BELIEVED: [(ActivityLog, "_recover", _masks_only)],
     Mutant.EVICTED_EARLY: [(ActivityLog, "checkpointed", _settle_all)],
     Mutant.COOLED_PAIRED: [(ActivityLog, "cool", _cool_always)],
