@@ -6,12 +6,11 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from enum import Enum, auto
 from ipaddress import ip_address
 
-from farmd.base.lack import is_lack
+from farmd.base.lack import is_lack, may_be_gone
 from farmd.host.dumps import REQUEST, attributes, dump
 from farmd.model.rules import Address
 
@@ -101,18 +100,18 @@ def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Addres
     """
     routes, hops, silent = {}, set[tuple[bytes, int]](), []
     for destination, source in ends:
-        with _if_there():
+        with may_be_gone():
             data, start, end = _ask(destination, source, _AS_IN_TABLE)
             routes[data[start:end]] = destination, source  # Most VIPs share one route.
     for destination, source in routes.values():
         for step in range(_SAMPLES):
-            with _if_there():
+            with may_be_gone():
                 data, start, end = _ask(destination + step, source)
                 found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
                 if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
                     hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
     for router, index in sorted(hops):
-        with _if_there():
+        with may_be_gone():
             if _is_silent(ip_address(router), index):
                 silent.append((ip_address(router), socket.if_indextoname(index)))
     return silent
@@ -127,19 +126,9 @@ def _is_silent(router: Address, index: int) -> bool:
     _, _, state, _ = _NEIGHBOUR.unpack_from(data, start)
     if state == _FAILED:
         again = _NEIGHBOUR.pack(family, index, 0, _USE) + whom
-        with _if_there():  # `dump` raises the acknowledgement, too, as error 0.
+        with may_be_gone():  # `dump` raises the acknowledgement, too, as error 0.
             list(dump(socket.NETLINK_ROUTE, _SET_NEIGHBOUR, again, REQUEST | _ACKNOWLEDGE))
     return state in (_INCOMPLETE, _FAILED)
-
-
-@contextmanager
-def _if_there() -> Iterator[None]:
-    """The kernel refuses a question about a route or a neighbour that it does not have."""
-    try:
-        yield
-    except OSError as error:
-        if is_lack(error):
-            raise
 
 
 def _way_of(data: bytes, start: int, end: int) -> KernelWay:
