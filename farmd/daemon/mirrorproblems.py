@@ -3,12 +3,29 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
 from farmd.model.answers import ProblemData
 
 _ONE_COPY = "has only one current copy, so no failover is possible"
+_FOR_MODULES = (
+    (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
+    (r"Choose the side to give up\. .*? are lost", "`farmctl status` names the steps for its module"),
+    (r"(Start node \d(?: instead)?), and promote it", r"\1: it takes over, or `farmctl status` there says why not"),
+    (r"Promote (node \d)(?=$|[.:]| instead)", r"Do what `farmctl status` says on \1"),
+    (r"promote (node \d)(?=$|\.)", r"do what `farmctl status` says on \1"),
+    (r"`farmctl mirror promote ", "`farmctl module prim "),
+)
+"""Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
+
+
+def worded(name: str, text: str, *, has_module: bool) -> str:
+    """Fit an agent's advice to the mirror `name`. The agent says "NAME", and knows nothing of modules."""
+    for by_hand, instead in _FOR_MODULES if has_module else ():
+        text = re.sub(by_hand, instead, text)
+    return re.sub("(resync|verify|diff) NAME", rf"\1 {name}", text)
 
 
 def disk_advice(why: str) -> str:
@@ -71,6 +88,6 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
     elif not status["in_sync"]:
         severity = "warning" if status["serving"] else "error"
         text = f"{name} is not in sync: {status['why']}"
-        if not status["serving"] and "promote" in status["why"].lower():
+        if not status["serving"] and "promote" in status["why"].lower() and status["name"] not in modules:
             look = f"To promote a node, run `farmctl mirror promote {status['name']}` on it. {look}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")

@@ -29,7 +29,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import MISSED, KeptProcess
 from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems
+from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems, worded
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
 from farmd.daemon.thirdvote import try_arbiter
@@ -369,12 +369,12 @@ class Mirrors(Part):
             self._tell(f"mirror.process.{kind}", text, data)
 
     def _named(self, name: str, text: str) -> str:
-        """Put the servers' and the mirror's names into an agent's text, which says "node 1" and "NAME"."""
-        if _NODE.search(text):
+        """An agent's text for people: with advice that fits this mirror, and with a server's name for "node 1"."""
+        if _NODE.search(text := worded(name, text, has_module=name in self.nodes)):
             with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
                 nodes = self.nodes.get(name) or self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
-        return re.sub("(resync|verify|diff) NAME", rf"\1 {name}", text)
+        return text
 
     def _about(self, status: Mapping[str, Any], problem: ProblemData) -> dict[str, str]:
         """The problem's field `node`: the other server, if the only trouble is that it is gone. Otherwise {}."""

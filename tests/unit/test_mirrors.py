@@ -20,6 +20,8 @@ from farmd.daemon import main
 from farmd.daemon.mirrornames import ServerNames
 from farmd.daemon.mirrorproblems import mirror_problems
 from farmd.daemon.mirrors import Mirrors
+from farmd.mirror.protocol import refusals
+from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
@@ -29,6 +31,8 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
     assert "`farmctl mirror promote m`" in problem["next_step"]
+    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
+    assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
     (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this copy"})
     assert "promote" not in problem["next_step"]
 
@@ -166,3 +170,28 @@ def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Pat
     daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
     next(part for part in daemon.parts if isinstance(part, Mirrors))._process("m")._tell("found", "it runs already")
     assert len(daemon.events.since(0, 100)) == (not has_left)
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(tmp_path: Path, has_module: bool) -> None:
+    """The texts are the core's own, so this fails if one is reworded and farmd no longer finds it."""
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    mirrors.nodes = {"m": ("node1", "node2")} if has_module else {}
+    process = mirrors._processes["m"] = AsyncMock()
+    register = MagicMock(generation=MagicMock(epoch=2))
+    alone, connected = (MagicMock(peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock()))
+    said = []
+    for why in (_why(connected), _whom_to_promote(connected)):
+        process.ask.return_value = {"data": {"role": "waiting", "why": why}}
+        said.append(asyncio.run(mirrors.status("m"))["why"])
+    for state in (alone, connected):
+        for refusal in (refusals.split(state, "promote"), refusals.denied(state, register), refusals.restored(state)):
+            process.ask.side_effect = refusal
+            with pytest.raises(Refused) as caught:
+                asyncio.run(mirrors.order("m", "promote", {}))
+            assert caught.value.next_step.endswith(refusal.accept)
+            said.append(caught.value.next_step)
+
+    for text in said:
+        is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
+        assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
