@@ -20,6 +20,7 @@ from farmd.base.errors import BadRequest, FarmError, Refused
 from farmd.base.waiting import to_next
 from farmd.client import module_path
 from farmd.config.module import ModuleConfig
+from farmd.daemon.checkpoint import ApplicationCheckpoint
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.hindered import START_FARMD
 from farmd.daemon.mirrors import Mirrors
@@ -130,7 +131,11 @@ class PairFitness:
         if role is CopyRole.SECONDARY:
             wrong, step = await self._unfit()
         else:
+            before = self._held
             self._held, lacking = await datafolders.ask("outside", *self._directories())
+            if before and not self._held:
+                # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
+                await ApplicationCheckpoint(self._config.services, lambda: None).write()
             wrong, step = self._not_copied() if self._held else self._not_here(lacking)
         severity = "error" if wrong and (role is CopyRole.SECONDARY or self._needs_links) else "warning"
         if role is CopyRole.PRIMARY and not wrong:

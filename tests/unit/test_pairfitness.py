@@ -160,3 +160,15 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     monkeypatch.setattr(share, "_outdated", AsyncMock(return_value=("", "")))
     asyncio.run(share.refuse_unfit_peer())
     assert (share.problem and share.problem["severity"]) == ("warning" if has_data else None)
+
+
+def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR)
+    fitness = PairFitness(config, AsyncMock(), AsyncMock(), "node2", Mock())
+    shown_at_checkpoints: list[bool] = []
+    write = AsyncMock(side_effect=lambda: shown_at_checkpoints.append(fitness.problem is not None))
+    monkeypatch.setattr("farmd.daemon.checkpoint.ApplicationCheckpoint.write", write)
+    for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
+        monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
+        asyncio.run(fitness._look(CopyRole.PRIMARY))
+    assert (shown_at_checkpoints, fitness.problem) == ([True], None)
