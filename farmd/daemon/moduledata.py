@@ -7,6 +7,7 @@ import time
 
 from farmd.model.answers import CheckData, DecisionData, ModuleData
 from farmd.modules.keeper import ModuleKeeper
+from farmd.modules.machine import Readiness
 
 
 def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
@@ -14,6 +15,8 @@ def data_of(keeper: ModuleKeeper, decided: list[DecisionData]) -> ModuleData:
     machine, config = keeper.machine, keeper.config
     state, readiness = keeper.standing
     checks, seen = keeper.checks, keeper.checks.seen()
+    if keeper.serving is False and checks.awaits_answer():  # None: a new farmd has adopted a running application.
+        readiness = Readiness.TRANSIENT
     missing = keeper.waits_for
     return ModuleData(
         name=config.name,

@@ -64,7 +64,8 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
     elif module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
         bad = next((check["text"] for check in checks if check["state"] != "up"), state)
         text = f"module {name} has no clients on this node: {bad}"
-        serves = module["state"] in (ModuleState.PRIM, ModuleState.ALONE) and module["readiness"] == Readiness.READY
+        is_started = module["readiness"] == Readiness.READY or any(check["state"] == "init" for check in checks)
+        serves = module["state"] in (ModuleState.PRIM, ModuleState.ALONE) and is_started
         severity = "error" if serves and module["vips"] else "warning"
         step = f"See `farmctl module show {name}`"
         if (module["state"], module["readiness"]) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:

@@ -90,12 +90,19 @@ class ModuleChecks:
 
     def verdict(self) -> tuple[bool | None, str]:
         """Whether the application may have clients, and what is bad. None: not known yet."""
-        tried = [one for name, one in self._watches.items() if name not in self.untried.resources]
-        running = [(check, watch) for check, watch in tried if check.phase is CheckPhase.RUNNING]
-        counted = [watch for check, watch in running if check.action is not ModuleAction.NONE]
+        counted = self._counted()
         bad = next((watch.text for watch in counted if watch.good is False), "")
         is_known = bad or all(watch.good is not None for watch in counted)
         return (not bad if is_known else None), bad
+
+    def awaits_answer(self) -> bool:
+        """Whether a check that decides about clients still waits for the application's first good answer."""
+        return any(watch.state is ResourceState.INIT and not watch.good for watch in self._counted())
+
+    def _counted(self) -> list[CheckWatch | LoopingScript]:
+        tried = [one for name, one in self._watches.items() if name not in self.untried.resources]
+        running = [(check, watch) for check, watch in tried if check.phase is CheckPhase.RUNNING]
+        return [watch for check, watch in running if check.action is not ModuleAction.NONE]
 
     def follow(self, machine: ModuleMachine, *, is_new: bool) -> None:
         """Run the checks that belong to the module's state now, and stop the others.

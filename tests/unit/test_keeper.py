@@ -655,3 +655,30 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
         await end(keeper)
 
     asyncio.run(story())
+
+
+def test_a_started_application_is_shown_as_ready_only_when_it_answers(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    probe = AsyncMock(look=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
+    monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
+    text = 'mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"'
+
+    async def story() -> None:
+        keeper = make(text)
+        await keeper.begin()
+        await until(lambda: "nothing listens" in keeper.checks.seen().values())
+        data = data_of(keeper, [])
+        assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
+        assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
+        probe.look.side_effect = None
+        await until(lambda: bool(keeper.serving))
+        assert data_of(keeper, [])["readiness"] == "Ready"
+        await end(keeper)
+
+        adopter = make(text)
+        await adopter.begin()
+        assert (adopter.serving, data_of(adopter, [])["readiness"]) == (None, "Ready")
+        await end(adopter)
+
+    asyncio.run(story())
