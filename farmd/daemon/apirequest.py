@@ -15,6 +15,8 @@ from farmd.model.question import PacketKind
 from farmd.model.rules import Address, Protocol
 
 MAX_BODY_BYTES = 64 * 1024
+NO_SUCH_FIELD = "there is no such field"
+"""Other servers know an older farmd by these words, so do not change them."""
 
 _T = TypeVar("_T")
 
@@ -89,7 +91,7 @@ class Body:
         values = await read_object(request, most_bytes)
         for name in values:
             if name not in known:
-                raise BadRequest(name, "there is no such field", _known("fields", known))
+                raise BadRequest(name, NO_SUCH_FIELD, _known("fields", known))
         return cls(values)
 
     def value(self, name: str, kind: type[_T], default: _T | None = None) -> _T:

@@ -19,12 +19,13 @@ from starlette.responses import Response
 
 from farmd.access import authenticator, passes
 from farmd.base import tls
-from farmd.base.errors import FarmError, NotFound, Refused, TimedOut
+from farmd.base.errors import BadRequest, FarmError, NotFound, Refused, TimedOut
 from farmd.base.httpcall import Connection, HttpAnswer, HttpLine
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.keyfile import read_key_file
 from farmd.config.farmconfig import FarmConfig, Member
 from farmd.config.keyring import KeyRing
+from farmd.daemon.apirequest import NO_SUCH_FIELD
 from farmd.daemon.part import ApiPath, Part, PartStatus
 from farmd.joining.caller import PORT, unreachable
 from farmd.model.answers import ProblemData
@@ -120,7 +121,14 @@ class ClusterNodes(Part):
     ) -> Answer[Any]:
         payload = b"" if body is None else json.dumps(body).encode()
         answer = await self._exchange(member, caller, method, path, payload, within_s)
-        return read_answer(answer.status, answer.body, f"farmd on {member.name}")
+        try:
+            return read_answer(answer.status, answer.body, f"farmd on {member.name}")
+        except BadRequest as error:
+            if error.cause != NO_SUCH_FIELD or member == self._config.me:
+                raise
+            cause = f"farmd is too old to know the field {error.subject}"
+            step = f"Give {member.name} the version of {self._config.me.name} with `farmctl upgrade`, then try again"
+            raise BadRequest(f"the request to {member.name}", cause, step) from error
 
     async def call_all(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = ANSWER_S
