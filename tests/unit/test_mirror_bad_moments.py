@@ -147,3 +147,10 @@ def test_a_node_that_resigns_does_not_answer_a_promotion_with_success() -> None:
 def test_an_ordered_comparison_is_in_the_activity_log_before_the_order_is_answered() -> None:
     assert _kinds(_primary().handle(0, Ordered(ResyncOrder()))) == [MarkEverything, OrderDone]
     assert _kinds(_synced().handle(0, Ordered(ResyncOrder()))) == [Disconnect, MarkEverything, OrderDone]
+
+
+def test_a_node_that_is_not_primary_disconnects_first_and_only_once_when_it_stops() -> None:
+    node = _node()
+    node.handle(0, PeerConnected(1))
+    kinds = _kinds(node.handle(0, Ordered(Stop())))
+    assert (kinds[0], kinds.count(Disconnect)) == (Disconnect, 1)

@@ -69,6 +69,7 @@ def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
         claims.step_down(state, "it is stopped")
     elif state.session is not None:  # Disconnect first, so that the primary does not wait for this node's last sync.
         state.out.append(Disconnect(state.session, "this node stops"))
+        state.session = None
     state.out.append(StopReceiving())
     _halt(state, order)
 
