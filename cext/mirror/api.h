@@ -23,7 +23,7 @@ enum mirror_state {
 };
 
 enum mirror_event_kind {
-	MIRROR_EVENT_LOST, // the peer is gone; code = errno, text = why
+	MIRROR_EVENT_LOST, // the peer is gone; code = errno (EPIPE: it has closed the stream), text = why
 	// DATA, INODE, NAMES, WHOLE and NAME say what a change is about to touch (dirty.c). The first change in an
 	// extent gets a coarse event, and waits for mirror_confirm(number). While the peer is away, changes also get
 	// fine events.

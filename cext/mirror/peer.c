@@ -168,7 +168,7 @@ static void take_end(struct mirror *fs, int code)
 	char why[160];
 
 	snprintf(why, sizeof(why), "the connection to the peer broke: %s", strerror(code));
-	drop_peer(fs, code ? code : ECONNRESET, code ? why : "the peer closed the connection");
+	drop_peer(fs, code ? code : EPIPE, code ? why : "the peer closed the connection");
 }
 
 // Reads the acknowledgements that have arrived. 1, 0 if there was none, -1 when the connection is over.

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import signal
@@ -375,3 +376,10 @@ def test_a_peer_that_stalls_in_the_last_checkpoint_is_lost_after_its_time() -> N
             assert pair.primary.wait_for_any("checkpoint", "checkpoint-failed")["type"] == "checkpoint-failed"
         finally:
             os.kill(pair.secondary.process.pid, signal.SIGCONT)
+
+
+def test_the_data_path_says_by_a_code_that_the_peer_closed_the_stream(pair: Pair) -> None:
+    pair.primary.do("checkpoint")  # A socket that is closed with unread data resets its connection instead.
+    pair.primary.wait_for("checkpoint")
+    pair.secondary.kill()
+    assert pair.primary.wait_for("lost")["code"] == errno.EPIPE

@@ -867,3 +867,14 @@ def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come
             await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", {})
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("code", "waits"), [(errno.EPIPE, True), (errno.ECONNRESET, False)])
+def test_a_primary_waits_for_last_messages_only_if_its_peer_closed_the_stream(code: int, waits: bool) -> None:
+    async def run() -> None:
+        peer = MirrorPeer(CONFIG, None, Mock())
+        peer.control = connection = _Connection()
+        peer.on_stream_end(code, "any text")
+        assert (connection.lost is None) == waits
+
+    asyncio.run(run())

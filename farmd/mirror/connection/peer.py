@@ -39,8 +39,8 @@ GREETING_S = 5.0
 _LONGEST_IDLE_S = 32767
 """Linux refuses a longer time between two TCP keepalive probes (`_keep_alive`)."""
 _BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
-_CLOSED_BY_PEER = "the peer closed the connection"
-"""The data path gives this reason if the peer has ended the stream without an error."""
+_CLOSED_BY_PEER = errno.EPIPE
+"""The data path gives this code if the peer has ended the stream without an error."""
 _LAST_MESSAGES_S = 2.0
 _log = logging.getLogger(__name__)
 
@@ -111,14 +111,14 @@ class MirrorPeer:
             self.trouble = why
             self._post(on.PeerLost(self.session))
 
-    def on_stream_end(self, why: str) -> None:
+    def on_stream_end(self, code: int, why: str) -> None:
         """The primary's stream has ended: drop the peer. If the peer closed it, wait for its last messages first.
 
         Without that wait: 1. the peer gets the clients, says `takes-over`, and closes both connections; 2. the stream's
         end arrives first, and this node goes on alone without clients. The control connection's end ends the wait.
         """
         control = self.control
-        if why == _CLOSED_BY_PEER:
+        if code == _CLOSED_BY_PEER:
             loop = asyncio.get_running_loop()
             loop.call_later(_LAST_MESSAGES_S, lambda: self.drop(why) if self.control is control else None)
         else:

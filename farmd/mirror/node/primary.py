@@ -393,7 +393,7 @@ class PrimarySide:
             return
         match event["type"]:
             case "lost" if event.get("text") != _ENDED_HERE:
-                self._peer.on_stream_end(event.get("text") or "the stream ended")
+                self._peer.on_stream_end(event["code"], event.get("text") or "the stream ended")
             case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
                 self._long_orders.end(event)
             case "disks-synced":
