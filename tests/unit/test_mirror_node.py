@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -876,5 +877,22 @@ def test_a_primary_waits_for_last_messages_only_if_its_peer_closed_the_stream(co
         peer.control = connection = _Connection()
         peer.on_stream_end(code, "any text")
         assert (connection.lost is None) == waits
+
+    asyncio.run(run())
+
+
+def test_status_says_that_files_are_copied_into_the_image(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    may_end = threading.Event()
+    monkeypatch.setattr("farmd.mirror.node.calls.pack", lambda *_: may_end.wait(10))
+    monkeypatch.setattr("farmd.mirror.node.calls.agent_status", AsyncMock(return_value={"why": "it is new"}))
+
+    async def run() -> None:
+        calls = AgentCalls(_agent(tmp_path))
+        with patch("farmd.mirror.node.calls._PACK_S", 0), pytest.raises(FarmError, match="still being copied"):
+            await calls._pack()
+        assert "being copied into the image" in (await calls.answer("status", {}))["data"]["why"]
+        may_end.set()
+        await calls._pack()
+        assert (await calls.answer("status", {}))["data"]["why"] == "it is new"
 
     asyncio.run(run())

@@ -45,7 +45,7 @@ class AgentCalls:
         changed the files. Raises FarmError.
         """
         if what == "status":
-            return {"data": await agent_status(self._agent)}
+            return {"data": await agent_status(self._agent) | self._packing_status()}
         if what == "is-replaced":
             return {"data": await self._is_replaced()}
         if what == "order":
@@ -190,6 +190,13 @@ class AgentCalls:
             raise TimedOut("promote", "the files are still being copied into the image", "Give the order again")
         self._packing = None
         packing.result()
+
+    def _packing_status(self) -> Message:
+        """The sentence of the status while `_pack` works; else nothing."""
+        if self._packing is None or self._packing.done():
+            return {}
+        step = "If that stalls, see `dmesg`, and look in `lslocks` for a program that holds a lease on one of them"
+        return {"why": f"its files are being copied into the image; it can become primary after that. {step}"}
 
     async def _wait_for_peer_or_its_loss(self) -> None:
         """If the peer's last Hello said "primary", wait for its next message or heartbeat, or for its loss.
