@@ -21,7 +21,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
-from farmd.base.errors import FarmError, KernelError, Refused
+from farmd.base.errors import FarmError, KernelError, PeerError, Refused
 from farmd.base.handles import scoped
 from farmd.base.line import Line
 from farmd.base.lineformat import Message
@@ -896,3 +896,17 @@ def test_status_says_that_files_are_copied_into_the_image(tmp_path: Path, monkey
         assert (await calls.answer("status", {}))["data"]["why"] == "it is new"
 
     asyncio.run(run())
+
+
+def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Path) -> None:
+    bad = PeerError("the peer", "Input/output error", "Mend it")
+    outcomes = [*[bad] * 7, None, bad, bad, TimeoutError()]
+
+    async def run() -> list[float]:
+        agent = _agent(tmp_path)
+        with patch.object(agent.resync, "_make_equal", side_effect=outcomes), patch("asyncio.sleep") as sleep:
+            for _ in outcomes:
+                await agent._resync_peer(Mock())
+        return [call.args[0] for call in sleep.call_args_list]
+
+    assert asyncio.run(run()) == [1, 2, 4, 8, 16, 30, 30, 1, 2, 1]

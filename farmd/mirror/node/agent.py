@@ -337,7 +337,7 @@ class Agent:
             _log.warning("%s", self.trouble)
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(self.resync.next_pause_s(error))
             self.peer.drop("the resync begins anew")
 
     def _epoch(self) -> int:

@@ -138,7 +138,8 @@ class AgentCalls:
                 return {"text": agent.stepped_down}
             raise
         if isinstance(order, ResyncOrder):  # Else the status would blame this resync for earlier failures.
-            agent.trouble, agent.resync.failures_for_room = "", 0
+            agent.trouble = ""
+            agent.resync.forget_failures()
         if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
         return {"text": _GIVEN_UP if isinstance(order, GiveUp) else _DONE[verb]}

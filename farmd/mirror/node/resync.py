@@ -41,6 +41,7 @@ _log = logging.getLogger(__name__)
 _MOST_FREEZE_FACTOR = 8
 """The last pass gets at most this many times `freeze_s`. A secondary that hangs must not stop programs for longer."""
 ANSWER_S = 30.0
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.0, 30.0
 _QUICK_S = 0.25
 """If a pass takes less than this many seconds, the next pass is the last."""
 _MOST_PASSES = 5
@@ -110,6 +111,7 @@ class Resync:
         self.last_verify = LastVerify(config, peer, receiver_folder.parent)
         self.failures_for_room = 0
         """How many resyncs in a row have failed on a full disk, since the last order to resync."""
+        self._pause_s = _FIRST_PAUSE_S
         self._last_pass_s = config.freeze_s
         """The time limit of the last pass. Each timeout doubles it, up to a maximum. A successful resync resets it.
 
@@ -179,7 +181,21 @@ class Resync:
         except FarmError as error:
             self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
             raise
-        self.failures_for_room, self._last_pass_s = 0, self.config.freeze_s
+        self.forget_failures()
+        self._last_pass_s = self.config.freeze_s
+
+    def forget_failures(self) -> None:
+        """A resync has succeeded, or a person has ordered one."""
+        self.failures_for_room, self._pause_s = 0, _FIRST_PAUSE_S
+
+    def next_pause_s(self, error: Exception) -> float:
+        """Seconds to wait after a resync has failed with `error`. Each failure of the peer doubles the next pause.
+
+        A bad disk there may last for days, and each try writes an event on both nodes and may freeze changes.
+        """
+        pause_s = self._pause_s if isinstance(error, PeerError) else _FIRST_PAUSE_S
+        self._pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+        return pause_s
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s

@@ -190,7 +190,9 @@ class SimAgent(agent.Agent):
             snapshot=SimpleNamespace(
                 look=self._look_at_snapshot, check=_nothing, record=None, record_if_unchanged=None, lost=""
             ),
-            resync=SimpleNamespace(running=None, progress=lambda: None, last=None, failures_for_room=0),
+            resync=SimpleNamespace(
+                running=None, progress=lambda: None, last=None, failures_for_room=0, forget_failures=lambda: None
+            ),
             throttle=SimpleNamespace(shown=dict),
             comparisons=SimpleNamespace(job=None),
             files=SimpleNamespace(image=None),
