@@ -268,3 +268,16 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         assert not status["in_sync"]
         assert "the primary's disk cannot read" in status["trouble"]
         assert f"the first is {one.places['wal']}" in status["trouble"]
+
+
+def test_a_target_names_the_error_of_its_disk() -> None:
+    """An ext4 that has shut down still answers `stat`, and is not mounted read-only."""
+    with TwoNodes("exn", second="ext4") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        write(one.wal / "before", b"good")
+        run("xfs_io", "-x", "-c", "shutdown", two.second)
+        write(one.wal / "after", b"alone")
+        status = two.wait("naming it", lambda status: "failed on this node's disk" in status["trouble"], 20)
+        assert "Input/output error" in status["trouble"]
+        assert status["has_disk_trouble"]

@@ -193,7 +193,7 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if agent.hanging_disk:
         return f"{agent.hanging_disk}. See `dmesg`. {_hanging_disk_advice(agent, in_sync=in_sync)}"
     if (unwritable := why_unwritable(agent.config, agent.folder)) or not agent.primary.is_mounted:
-        return unwritable or _peers_hanging_disk(agent)
+        return unwritable or _failed_resync(agent) or _peers_hanging_disk(agent)
     silent_s = time.monotonic() - agent.primary.last_stats.get("unanswered_since_s", math.inf)
     if silent_s > agent.config.peer_timeout_s:
         return (
@@ -227,6 +227,12 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if agent.core.phase is MirrorPhase.WAITING and agent.core.status().full and _peer_may_serve(agent):
         return f"the disk of node {config.node} is full, so this copy is not brought up to date. Make room on that disk"
     return ""
+
+
+def _failed_resync(agent: Agent) -> str:
+    if not agent.secondary.disk_error or not _peer_may_serve(agent):
+        return ""
+    return f"the last resync failed on this node's disk (see `dmesg`): {agent.secondary.disk_error}"
 
 
 def _peers_hanging_disk(agent: Agent) -> str:
