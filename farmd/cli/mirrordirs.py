@@ -8,12 +8,15 @@ from pathlib import Path
 
 from farmd.base import btrfs
 from farmd.base.errors import BadRequest, NotFound, reason
-from farmd.base.links import real_path
+from farmd.base.handles import scoped
+from farmd.base.links import open_folder, real_path
 from farmd.config.mirrorfile import Directory, named
 
 
 def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
     """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
+    from farmd.mirror.datapath.directoryidentity import label
+
     found: list[Directory] = []
     for word in words:
         told, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
@@ -22,10 +25,14 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
             raise NotFound(rest, "there is no such directory", "Make it, then try again")
         try:
             path = real_path(path)
+            with scoped(open_folder(path)) as fd:
+                seen = label(fd)
         except OSError as error:
             raise BadRequest(str(error.filename), reason(error), "Or name the directory itself") from error
         own = btrfs.is_mount_point(path)
-        found.append(Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own))
+        found.append(
+            Directory(str(path), told, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
+        )
     directories = named(tuple(found))
     _refuse_duplicates(directories)
     names = [each.name or Path(each.path).name for each in found]  # `named` drops the name of an only directory

@@ -61,6 +61,8 @@ class Directory:
     """Image mode: the directory holds one file of this size, which the primary mounts over it. 0: file mode."""
     own_mount: bool = False
     """The directory was a mount point when the mirror was created. The agent starts only if it still is one."""
+    created_with: str = ""
+    """Which directory `farmctl mirror create` found at the path (`directoryidentity.label`). Empty for a module."""
 
 
 @dataclass(frozen=True, slots=True)

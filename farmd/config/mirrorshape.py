@@ -22,6 +22,7 @@ class DirectoryTable(Table):
     exclude: list[str] = _LEFT_OUT
     image_bytes: Annotated[int, Field(ge=0)] = _LEFT_OUT
     own_mount: bool = _LEFT_OUT
+    created_with: str = _LEFT_OUT
 
 
 class MirrorFile(Table):

@@ -23,7 +23,7 @@ from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.node import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
-from tests.mirror.nodes import TwoNodes, begin
+from tests.mirror.nodes import Failed, TwoNodes, begin
 from tests.mirror.test_sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -252,3 +252,31 @@ def test_a_users_link_leads_only_to_that_users_folders(top: Path, monkeypatch: p
     assert datafolders.linked([str(data)])[1:] == [str(space)]
     assert sorted(datafolders.linked([str(data)], trusted_only=False)[1:]) == [str(top / "etc"), str(space)]
     assert datafolders.make([str(data / "own")]) == [(str(space), False)]
+
+
+@pytest.mark.parametrize("more", [(), ("--image", "32M")], ids=["files", "image"])
+def test_a_folder_that_took_the_directorys_place_after_create_is_refused_with_a_way_on(more: tuple[str, ...]) -> None:
+    with TwoNodes("our", *more, tls=False) as nodes:
+        one, two = nodes.nodes
+        mirror, place, private = one.status()["mirror"], two.home / "new", two.home / "private"
+        create = ["--directory", str(place), "--node", "2", "--no-tls", "--id", mirror, *more]
+        create += ["--listen", f"{two.address}:7800", "--peer", f"{one.address}:7800"]
+        create += ["--arbiter", one.status()["arbiter"]]
+        two.ctl("stop")
+        two.ctl("remove")
+        one.ctl("promote", "--accept", "first")
+        place.mkdir()
+        private.mkdir(mode=0o700)
+        (private / "shadow").write_text("secret")
+        two.ctl("create", *create)
+        private.rename(place)
+
+        with pytest.raises(Failed, match=f"(?s)it was replaced.*mirror remove m.*--id {mirror}"):
+            two.ctl("start")
+        two.ctl("remove")
+        assert (place / "shadow").read_text() == "secret"
+        two.ctl("create", *create)
+        two.ctl("start")
+        one.wait_in_sync()
+        two.ctl("stop")
+        two.ctl("remove")

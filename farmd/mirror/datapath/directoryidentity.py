@@ -21,6 +21,7 @@ from farmd.base.clock import utc_of_s
 from farmd.base.durable import replace_file
 from farmd.base.errors import FarmError, Refused, reason
 from farmd.base.handles import scoped
+from farmd.config.mirrorfile import MirrorConfig
 
 FILE = "directories"
 _EMPTY_PATH, _INO, _BTIME = 0x1000, 0x100, 0x800
@@ -59,6 +60,26 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
         replace_file(path, json.dumps([astuple(one)[: 3 if one.volume else 2] for one in found]).encode())
 
 
+def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[str, int]) -> None:
+    """Before this node holds a copy: raise Refused if a directory is not the one that `mirror create` has found.
+
+    Without this check: 1. the owner of the folder above renames a folder of root's to the directory's name; 2. the
+    first resync empties that folder.
+    """
+    for each in config.directories:
+        if each.created_with and each.created_with != label(directories[each.path]):
+            step = (
+                f"Run `farmctl mirror remove {config.name}` here; that keeps the files. See that the right directory is"
+                f" at this path: a resync may empty it. Then create the mirror again with `--id {config.mirror}`"
+            )
+            raise Refused(each.path, "it was replaced, or another disk was mounted, after `mirror create`", step)
+
+
+def label(fd: int) -> str:
+    """Inode number and time of birth, for mirror.toml. `fd` may be opened with O_PATH. Raises OSError."""
+    return "-".join(map(str, _inode_and_birth(fd)))
+
+
 def is_remembered(folder: Path, directory: Path) -> bool:
     """Whether the path `directory` leads to a directory that `folder` remembers. Raises FarmError as `check` does."""
     try:
@@ -75,15 +96,21 @@ def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
 
 
 def identity(fd: int) -> DirectoryIdentity:
+    """The identity of an open directory. Raises OSError."""
+    inode, born_ns = _inode_and_birth(fd)
+    is_ext4_root = inode == _EXT4_ROOT and libc.file_system_magic(fd) == _EXT4_MAGIC
+    volume = os.fstatvfs(fd).f_fsid if is_ext4_root else btrfs.subvolume(fd)
+    return DirectoryIdentity(inode, born_ns, volume)
+
+
+def _inode_and_birth(fd: int) -> tuple[int, int]:
     """Ask the kernel by statx(2), which Python does not offer. Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
     libc.call("statx", fd, b"", _EMPTY_PATH, _INO | _BTIME, answer)
     (told,) = struct.unpack_from("=I", answer)
     (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
     seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
-    is_ext4_root = inode == _EXT4_ROOT and libc.file_system_magic(fd) == _EXT4_MAGIC
-    volume = os.fstatvfs(fd).f_fsid if is_ext4_root else btrfs.subvolume(fd)
-    return DirectoryIdentity(inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0, volume)
+    return inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:

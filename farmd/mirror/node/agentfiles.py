@@ -55,6 +55,8 @@ class AgentFiles:
             self.root = directories.open_root(config, folder)
             """A descriptor of the backing directory, or of the common root of several backing directories."""
             with directories.opened(config, self.root) as found:
+                if not holds_copy:
+                    directoryidentity.refuse_if_replaced_since_create(config, found)
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
         remember(folder, config)
         directories.set_watched(folder, is_so=True)
