@@ -8,7 +8,10 @@ import signal
 import subprocess
 import threading
 from contextlib import suppress
+from datetime import datetime
+from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -281,3 +284,18 @@ def test_a_target_names_the_error_of_its_disk() -> None:
         status = two.wait("naming it", lambda status: "failed on this node's disk" in status["trouble"], 20)
         assert "Input/output error" in status["trouble"]
         assert status["has_disk_trouble"]
+
+
+def test_a_read_only_target_does_not_cut_the_pause_between_resyncs_short() -> None:
+    def has_paused(status: dict[str, Any]) -> bool:
+        tries = [datetime.fromisoformat(each["at"]) for each in status["events"] if "resync.started" in each["type"]]
+        return any((later - earlier).total_seconds() >= 8 for earlier, later in pairwise(tries))
+
+    with TwoNodes("exq", second="ext4") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        run("mount", "-o", "remount,ro", two.second)
+        write(one.wal / "after", b"alone")
+        one.wait("pausing for longer than `peer_timeout_s`", has_paused, 40)
+        run("mount", "-o", "remount,rw", two.second)
+        equal(nodes, one)

@@ -204,11 +204,13 @@ class Resync:
             try:
                 await self._from_log(primary, epoch)
                 return
-            except LogWrong as error:
-                _log.warning("%s", error)
+            except (LogWrong, PeerError) as error:
                 # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
                 # failure, unless a newer stream was announced. So announce one, and never open it.
                 self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
+                if not isinstance(error, LogWrong):
+                    raise
+                _log.warning("%s", error)
                 await primary.mark_everything()
         await self._by_comparing(primary, epoch)
 
