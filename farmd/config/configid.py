@@ -96,7 +96,8 @@ def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
     data = _SINCE | json.loads(text)
     agreed: dict[str, Any] = {name: _reader(name).validate_python(data[name], strict=False) for name in AGREED}
     me = next((member for member in agreed["members"] if member.id == own.me.id), None)
-    if me is None:
+    # With another name and other addresses, that member is another server, which had this number before.
+    if me is None or (me.name != own.me.name and set(me.addresses).isdisjoint(own.me.addresses)):
         raise ValueError(f"{own.me.name} is not in it")
     return replace(own, me=me, **agreed)
 

@@ -24,7 +24,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
-from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_roles, parse_here
+from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_numbers, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
@@ -252,6 +252,7 @@ class ConfigurationApi(Part):
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
         after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
+        check_numbers(before, after)
         text = difference(old, new) + delivery_warning(before, after) + services_warning(before, after)
         if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
             text += f"\n\nWarning: {few['text']}\n{few['next_step']}"

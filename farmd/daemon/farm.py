@@ -29,7 +29,7 @@ from farmd.daemon.gatewaywatch import GatewayWatch
 from farmd.daemon.health import ModuleHere
 from farmd.daemon.healthserver import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.hostkeeper import HostKeeper
-from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, with_interfaces
+from farmd.daemon.inforce import KEY_BACK, ConfigUndo, LocalConfigs, check_node_table, check_numbers, with_interfaces
 from farmd.daemon.lockout import Lockout
 from farmd.daemon.mirrormodule import keys_of
 from farmd.daemon.misfits import lacking_flood, unknown_services
@@ -223,6 +223,7 @@ class LocalFarm:
         check_change(self._config, newest.config)
         if there:
             check_node_table(newest.config, self._config)
+            check_numbers(self._config, newest.config)
             refuse_dark_weights(self._config, newest.config, view)
             refuse_busy_witness(self._config, newest.config, there, view)
         if len(there) > 1 and not newest.ring.speaks_with(self._configs.newest.ring):

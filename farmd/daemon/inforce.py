@@ -294,6 +294,15 @@ def check_roles(before: FarmConfig, after: FarmConfig) -> None:
         raise Refused("this change", cause, step)
 
 
+def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
+    """Refused if a member takes over another member's number: during the change, two servers would have it."""
+    names = {member.id: member.name for member in before.members}
+    for member in after.members:
+        if member.name in names.values() and (owner := names.get(member.id, member.name)) != member.name:
+            cause = f"{member.name} would get the number {member.id}, which {owner} has now"
+            raise Refused("this change", cause, "Write the old numbers again: they need not match the names")
+
+
 def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFiles | None]) -> None:
     """Refused if the farm.key of `new` is compatible with none in `known`: servers change keys at different times."""
     ring, *rings = (KeyRing.parse(files.keys[FARM_KEY], config.key_file) for files in (new, *known) if files)
