@@ -188,9 +188,9 @@ def _check_web(session: Session, names: Sequence[str]) -> None:
 
 
 def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
-    """Drained for a minute at most, and then out. A witness has no clients.
+    """Drain `member` for a minute at most, and then have it leave the farm. A witness needs no drain.
 
-    If the others need its vote, as one of two does, it stays in until the new configuration lets them do without it.
+    If the others need its vote, or if it does not answer, it stays in the farm until the new configuration is in force.
     """
     node = member["name"]
     there = changed(session, node=node).client()
@@ -206,7 +206,7 @@ def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
     if leaves:
         try:
             there.leave(force=False, within_s=0)
-        except Refused:
+        except (Refused, DaemonUnreachable, PeerError, TimedOut):
             return
         if not _wait_state(session, node, SILENT, _EVERYWHERE_S):
             raise TimedOut(f"node {node}", "it does not leave the farm", f"Switch {node} off, then run this again")

@@ -112,6 +112,16 @@ def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> No
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
+def test_a_server_cannot_prevent_its_removal_by_closing_its_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    cluster.members = [member(1), member(2), member(3), member(4, role="witness")]
+    monkeypatch.setattr(cluster, "leave", MagicMock(side_effect=PeerError("witness", "no answer", "See there")))
+    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(members, "change", cluster.change)
+    members.remove(Session.from_environment(), "witness")
+    assert cluster.changes == ["witness", "add", "use", "drop"]
+
+
 @pytest.mark.parametrize("order", ["third-vote", "voters"])
 def test_a_removal_says_that_two_servers_need_a_third_vote(
     order: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
