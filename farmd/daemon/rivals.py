@@ -56,6 +56,10 @@ class Offenders(Generic[Who]):
             self._seen_s[who] = monotonic()
         return who not in known and len(known) < _NAMED
 
+    def forget(self, who: Who) -> None:
+        """Take `who` out of the list, if it is there."""
+        self._seen_s.pop(who, None)
+
 
 class Rivals:
     """Hosts that say that they have a VIP."""
@@ -83,6 +87,8 @@ class Rivals:
         """The VIPs are at the virtual MAC of `config` now. Around a move, the nodes themselves announce both MACs."""
         self.config, self._settled_s = config, monotonic() + _MOVE_S
         self._doubtful.clear()
+        for vip in config.vips:  # A peer that moved first has made these claims, and they are true now.
+            self.seen.forget((vip, config.virtual_mac))
 
     def listen(self, names: Sequence[str], links: Iterable[InterfaceFacts]) -> None:
         """Listen on the interfaces `names` for hosts that claim a VIP. `links` describes all interfaces."""

@@ -145,3 +145,13 @@ def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monk
 def test_no_message_breaks_the_reader(following: int, message: bytes) -> None:
     frame = ETHER / inet6.IPv6(src="fd77::9", dst="ff02::1", hlim=255, nh=following) / message
     assert claims.read_claim(bytes(frame), (farms.VIP4, farms.VIP6)) is None
+
+
+def test_the_farms_own_mac_is_no_longer_a_rival_once_this_node_has_moved_there() -> None:
+    config = farms.config()
+    assert config.spare_mac
+    watch = rivals.Rivals(config, [], MagicMock(), MagicMock())
+    for mac in (config.spare_mac, b"rival!"):
+        watch.seen.see((farms.VIP6, mac))
+    watch.move(replace(config, virtual_mac=config.spare_mac))
+    assert watch.seen.now() == ((farms.VIP6, b"rival!"),)
