@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import handles, libc
@@ -47,10 +48,15 @@ def replace_file(path: Path, data: bytes, *, mode: int = 0o600, group: int = -1)
     """
     new = path.with_name(f"{path.name}.new.{os.getpid()}")
     new.unlink(missing_ok=True)  # A mirror's receiver may have put a link or a device there, to have it written.
-    with handles.scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)) as fd:
-        os.fchown(fd, -1, group)
-        os.fchmod(fd, mode)
-        write_all(fd, data, 0)
-        os.fsync(fd)
-    os.rename(new, path)
+    try:
+        with handles.scoped(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)) as fd:
+            os.fchown(fd, -1, group)
+            os.fchmod(fd, mode)
+            write_all(fd, data, 0)
+            os.fsync(fd)
+        os.rename(new, path)
+    except OSError:
+        with suppress(OSError):
+            new.unlink()
+        raise
     sync_folder(path.parent)
