@@ -23,7 +23,7 @@ static int take_record(void *context, void *data, size_t size)
 	return 0;
 }
 
-// NULL, with errno set, if the map is no ring buffer.
+// NULL, with errno set, if the map is not a ring buffer.
 static struct farm_ring *farm_ring_open(int map_fd, uint32_t record_size, uint32_t most_records)
 {
 	struct farm_ring *ring = calloc(1, sizeof(*ring));

@@ -68,7 +68,7 @@ class Answer(Generic[T]):
 class Client:
     """Calls to the farmd behind `path`.
 
-    Every call may raise FarmError: DaemonUnreachable when nobody listens, or it is no farmd; NotPermitted when the
+    Every call may raise FarmError: DaemonUnreachable when nobody listens, or it is not farmd; NotPermitted when the
     socket may not be opened; TimedOut without an answer in `timeout_s`; anything else is what the daemon answered.
     """
 
@@ -99,7 +99,7 @@ class Client:
         return self._change(member, "drain", {"force": force, "reason": reason})
 
     def ready(self, member: str, *, alone: bool = False) -> Answer[Operation]:
-        """End the drain of `member`. `alone`: it shall serve though most voters are lost."""
+        """End the drain of `member`. `alone`: it should serve though most voters are lost."""
         return self._change(member, "ready", {"alone": True} if alone else {})
 
     def set_weight(self, member: str, weight: int, group: str | None = None) -> Answer[Operation]:
@@ -290,7 +290,7 @@ class Client:
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        """The status and the body of the answer. Raises OSError, also if the answer breaks off or is no HTTP.
+        """The status and the body of the answer. Raises OSError, also if the answer breaks off or is not HTTP.
 
         `http.client` would do this as well, but takes longer to load than most orders to run.
         """
@@ -304,7 +304,7 @@ class Client:
         status = re.match(rb"HTTP/1\.1 (\d{3}) ", head)
         length = re.search(rb"(?i)\r\ncontent-length: *(\d+)", head)
         if status is None or length is None or int(length[1]) != len(body):
-            raise OSError("the answer is no HTTP, or incomplete")
+            raise OSError("the answer is incomplete or not HTTP")
         return int(status[1]), body
 
     def _timed_out(self, method: str) -> TimedOut:
@@ -334,7 +334,7 @@ class Client:
 def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) -> Answer[Any]:
     """What farmd said in an HTTP answer of any `kind`, or of this one.
 
-    Raises the FarmError that it told us, or DaemonUnreachable if `subject` is no farmd.
+    Raises the FarmError that it told us, or DaemonUnreachable if `subject` is not farmd.
     """
     try:
         envelope = json.loads(raw)

@@ -37,7 +37,7 @@ struct deletion {
 	char first[NAME_BYTES]; // the first directory that delete_flat() has met
 };
 
-// Deletes an entry that is no directory; stops at the first directory.
+// Deletes an entry that is not a directory; stops at the first directory.
 static int delete_flat(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct deletion *deletion = context;

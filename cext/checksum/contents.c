@@ -266,7 +266,7 @@ static int hash_ranges(struct target *target, struct slot *slot, const struct ma
 			digest_blocks(secret, mapping->data + done, want, digests);
 		if (!mapping_is_intact(mapping)) {
 			// If the disk cannot read this piece, all its blocks get the digest 0, which matches no real
-			// block. So they differ, and a copying pass writes them anew.
+			// block. So they differ, and a copying pass writes them again.
 			if (!read_or_zeros(fd, data, want, slot->offset + done))
 				digest_blocks(secret, data, want, digests);
 			else if (errno == EIO)

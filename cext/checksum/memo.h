@@ -53,7 +53,7 @@ struct memo_set { // one memo file
 	struct hashset stamps;
 };
 
-#define ATTEMPTS_MAX 16u // after so many attempts a new memo is begun
+#define ATTEMPTS_MAX 16u // after this many attempts a new memo is begun
 
 struct memo {
 	struct run *run;

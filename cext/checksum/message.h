@@ -19,7 +19,7 @@ enum entries_flag {
 	ENTRIES_UNREADABLE = 4 // a u8 with the errno follows
 };
 enum folder_flag {
-	FOLDER_FORCE = 1 // must be listed, whatever its digest
+	FOLDER_MUST_LIST = 1 // must be listed, whatever its digest
 };
 enum segment_flag {
 	SEGMENT_COUNT_ONLY = 1, // count what differs, and send no data

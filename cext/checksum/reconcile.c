@@ -7,7 +7,7 @@
 //   NAME_UNREADABLE  reports it, and keeps what is here                reports it
 //   NAME_CHANGING    keeps what is here, lists the directory again     lists the directory again
 //   NAME_LINK        deletes what is here, makes a link                reports it
-//   NAME_NEW         deletes what is here, makes the name anew         reports it, and all below a directory
+//   NAME_NEW         deletes what is here, recreates the name          reports it, and all below a directory
 //   NAME_BLOCKS      compares the blocks, and writes those that differ  compares the blocks
 //   NAME_META        sets owner, mode, time and attributes             reports it
 // (1) If the run is limited to a "path/" above this directory, it lists the directory.
@@ -122,7 +122,7 @@ static int act(struct target *target, struct listing *listing, const struct entr
 
 // If one name of an inode differs, reports all of them: a later run over the reported names needs all of them to
 // restore the hard links. Differing contents of a regular file do not count here: job_finish() reports them for the
-// first name only, and a write through that name mends all names.
+// first name only, and a write through that name repairs all names.
 static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,
 			     int differs)
 {

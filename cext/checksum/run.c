@@ -104,7 +104,7 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 }
 
 // Whether the caller may send or read `bytes` now. If so, subtracts them from `allowed_bytes`, which may become
-// negative: otherwise a piece larger than `burst` would wait for ever.
+// negative: otherwise a piece larger than `burst` would wait forever.
 static int limiter_take(struct run *run, struct rate_limiter *limiter, uint64_t rate, size_t bytes)
 {
 	double burst = (double)rate / 20 + FRAME_MAX; // 50 ms at this rate, plus one frame

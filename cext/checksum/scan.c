@@ -37,7 +37,7 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 
 	if (fd < 0)
 		return skip(found, errno);
-	// With `from_disk` the pass mends a lost write, so it need not fail. It calls lost_a_write() all the same:
+	// With `from_disk` the pass repairs a lost write, so it need not fail. It calls lost_a_write() all the same:
 	// Linux reports the loss once, and a later pass would fail on that report.
 	if (scan->will_write && lost_a_write(fd) && !run->options->from_disk)
 		run_fail(run, EIO, "an earlier write to %s failed: %s", entry->name, strerror(EIO));
@@ -63,7 +63,7 @@ static int examine_symlink(struct scan *scan, int folder, const struct entry *en
 	ssize_t length = readlinkat(folder, entry->name, found->link_text, sizeof(found->link_text) - 1);
 
 	if (length < 0)
-		return skip(found, errno == EINVAL ? EAGAIN : errno); // EINVAL: it is no symbolic link any more
+		return skip(found, errno == EINVAL ? EAGAIN : errno); // EINVAL: it is no longer a symbolic link
 	found->link_text[length] = 0;
 	found->kind = CONTENT_HASH;
 	found->digest = digest_of(&scan->run->secret, found->link_text, (size_t)length);
@@ -164,11 +164,11 @@ static int visit(void *context, int folder, const struct entry *entry, struct sc
 		return 0;
 	}
 	if (examine(scan, folder, entry, 0, scratch, &found)) {
-		scan->force = 1; // it is changing at this moment: list the directory later
+		scan->needs_listing = 1; // it is changing at this moment: list the directory later
 		return 0;
 	}
 	if (found.kind == CONTENT_LARGE || found.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
-		scan->force = 1;
+		scan->needs_listing = 1;
 	digest_add(&scan->sum, entry_digest(&scan->run->secret, entry, &found));
 	if (memo_may_note(scan->memo, entry))
 		put(scan->stamps, &found.stamp, sizeof(found.stamp));

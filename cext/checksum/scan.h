@@ -19,7 +19,7 @@ struct scan {
 	uint64_t inode;	       // of the directory
 	struct digest sum;     // the digest of names, metadata, attributes, and the contents of small files
 	uint64_t names;	       // how many names the directory has, without excluded ones
-	int force;	       // list the directory whatever its digest: it has large files, hard links or errors
+	int needs_listing;     // list the directory whatever its digest: it has large files, hard links or errors
 	struct buffer *stamps; // for the memo; the target adds them only if the directory is equal
 	// called for each subdirectory of `folder`; may be NULL
 	void (*on_child)(void *context, const char *folder, const char *name);

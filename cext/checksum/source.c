@@ -54,7 +54,7 @@ static void send_folder(struct source *source, const char *folder, const struct 
 	put_u64(body, scan->inode);
 	put_u64(body, scan->names);
 	put_digest(body, scan->sum);
-	put_u8(body, scan->force ? FOLDER_FORCE : 0);
+	put_u8(body, scan->needs_listing ? FOLDER_MUST_LIST : 0);
 	channel_send_lazily(&source->channel, FRAME_FOLDER, body);
 }
 
@@ -83,13 +83,13 @@ static void push_children(struct source *source, const char *folder, struct chil
 // A directory has vanished, but its parent's digest still counts it. Makes the target list the parent.
 static void send_parent(struct source *source, const char *folder, struct buffer *body)
 {
-	struct scan forced = {.force = 1};
+	struct scan to_list = {.needs_listing = 1};
 	char parent[PATH_BYTES], *slash;
 
 	memcpy(parent, folder, strlen(folder) + 1);
 	slash = strrchr(parent, '/');
 	*(slash ? slash : parent) = 0;
-	send_folder(source, parent, &forced, body);
+	send_folder(source, parent, &to_list, body);
 }
 
 static void walk_one(void *context, void *item, struct scratch *scratch)
@@ -290,9 +290,9 @@ static int ask_to_list(void *context, const char *folder)
 {
 	struct source *source = context;
 	AUTO_BUFFER body = {0};
-	struct scan forced = {.force = 1};
+	struct scan to_list = {.needs_listing = 1};
 
-	send_folder(source, folder, &forced, &body);
+	send_folder(source, folder, &to_list, &body);
 	return run_stopping(&source->run) ? -1 : 0;
 }
 

@@ -32,7 +32,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 		if (failed && errno != ENOENT && errno != ENOTDIR && errno != ELOOP && errno != EXDEV &&
 		    errno != ECANCELED)
 			target_fail(target, errno, "reading", job->folder, "");
-		else if (failed || scan.force || job->flags & FOLDER_FORCE || scan.names != job->names ||
+		else if (failed || scan.needs_listing || job->flags & FOLDER_MUST_LIST || scan.names != job->names ||
 			 !digest_same(scan.sum, job->sum))
 			must_list(target, job->folder);
 		else

@@ -38,7 +38,7 @@ struct file_job {
 	struct meta meta;
 	uint64_t version; // source_version(): a hash of the source file's inode number, ctime and size
 	struct buffer xattrs;
-	int meta_differs;	 // the metadata differ, to be reported and mended at the end
+	int meta_differs;	 // the metadata differ, to be reported and repaired at the end
 	int is_new;		 // this run has made the file, and has reported it already
 	int fd, disk_fd;	 // disk_fd: to read past the page cache, or -1
 	uint64_t inode;		 // of the target's file

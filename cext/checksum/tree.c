@@ -25,7 +25,7 @@ int tree_open_folder(int root, const char *folder)
 {
 	int fd = open_quietly(root, folder, O_RDONLY | O_DIRECTORY);
 
-	if (fd < 0 && errno == ELOOP) // A symbolic link is no directory. Callers would take ELOOP for a failed disk.
+	if (fd < 0 && errno == ELOOP) // A symbolic link is not a directory. Callers would take ELOOP for a failed disk.
 		errno = ENOTDIR;
 	return fd;
 }

@@ -72,7 +72,7 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	pthread_cond_init(&fs->thaw_wake, NULL);
 	pthread_mutex_init(&fs->writings_lock, NULL);
 	pthread_cond_init(&fs->writings_wake, NULL);
-	// changes_lock prefers writers, or a checkpoint could wait for ever while changes go on. So a thread must not
+	// changes_lock prefers writers, or a checkpoint could wait forever while changes go on. So a thread must not
 	// take this lock twice for reading.
 	pthread_rwlockattr_init(&writers_first);
 	pthread_rwlockattr_setkind_np(&writers_first, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);

@@ -27,7 +27,8 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// Every extent is reported anew when a checkpoint begins, after mirror_report_again(), and when the peer comes or goes.
+// Every extent is reported again when a checkpoint begins, after mirror_report_again(), and when the peer comes or
+// goes.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)

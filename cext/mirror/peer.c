@@ -284,7 +284,7 @@ void *peer_clock(void *context)
 	struct timespec pause = {0, 50000000};
 
 	prctl(PR_SET_NAME, "mirror-clock");
-	// Goes on after the unmount: the last checkpoint must not wait for ever for the peer.
+	// Goes on after the unmount: the last checkpoint must not wait forever for the peer.
 	for (int ticks = 0, aborted_ticks = 0; !atomic_load(&fs->threads_must_end); ticks++) {
 		nanosleep(&pause, NULL);
 		watch_peer(fs);

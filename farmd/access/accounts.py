@@ -46,7 +46,9 @@ Accounts = Mapping[str, Account]
 def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
     """With a new or a changed account; None keeps what it has. Raises BadRequest, NotFound, Refused."""
     if not _NAME.fullmatch(name):
-        raise BadRequest("name", f"{name!r} is no valid name", "Use up to 64 lower-case letters, digits, and . _ @ -")
+        raise BadRequest(
+            "name", f"{name!r} is not a valid name", "Use up to 64 lower-case letters, digits, and . _ @ -"
+        )
     old = accounts.get(name)
     if old is None or not old.is_there:
         if role is None or secret is None:
@@ -83,12 +85,12 @@ def render(accounts: Accounts) -> str:
 
 
 def parse(text: str) -> dict[str, Account]:
-    """Raises BadRequest if it is no list of accounts."""
+    """Raises BadRequest if it is not a list of accounts."""
     try:
         found = [Account(**one | {"role": AccessRole(one["role"])}) for one in json.loads(text)]
         for one in found:
             if not _NAME.fullmatch(one.name) or not isinstance(one.secret, str) or type(one.revision) is not int:
-                raise ValueError(f"{one.name!r} is no account")
+                raise ValueError(f"{one.name!r} is not an account")
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise BadRequest("the list of users", f"it cannot be read ({error})", "Copy it from another node") from error
     return {one.name: one for one in found}

@@ -65,7 +65,7 @@ class Authenticator:
     def session(self, text: str) -> tuple[Account, LoginSession]:
         """Whose session it is. NotPermitted if it has ended."""
         if self._ring is None:
-            raise NotPermitted("your session", "this server is in no cluster", "Ask another server")
+            raise NotPermitted("your session", "this server is not in a cluster", "Ask another server")
         return passes.read_session(self._ring, self.accounts, text.removeprefix(_SESSION), time.time())
 
     def renewed(self, text: str) -> str:

@@ -24,7 +24,7 @@ def of_password(password: str) -> str:
 
     if len(password) < MIN_LENGTH:
         raise BadRequest(
-            "password", f"it has less than {MIN_LENGTH} characters", "Take a longer one, such as a sentence"
+            "password", f"it has less than {MIN_LENGTH} characters", "Choose a longer one, such as a sentence"
         )
     kept = Argon2id(salt=os.urandom(16), length=32, iterations=_ROUNDS, lanes=1, memory_cost=_MEMORY_KIB)
     return kept.derive_phc_encoded(password.encode())

@@ -374,7 +374,7 @@ def _live(path: Path) -> FarmError:
 
 
 def _cannot(path: Path, error: OSError) -> FarmError:
-    step = "Run farmd as root and see that the folder can be written"
+    step = "Run farmd as root and make sure that the folder can be written"
     return KernelError(f"API socket {path}", f"cannot be made: {reason(error)}", step)
 
 

@@ -85,7 +85,9 @@ def real_path(path: Path, followed: list[Path] | None = None) -> Path:
             followed.append(real)
             target = real_path(real.parent / text, followed)
             if not may_lead(owner, target):
-                cause = f"this link belongs to user {owner}, and leads to {target}, which is no folder of that user. "
+                cause = (
+                    f"this link belongs to user {owner}, and leads to {target}, which is not a folder of that user. "
+                )
                 raise OSError(errno.EPERM, f"{cause}If it is right, run `chown -h root {real}`", str(real))
             real = target
     return real

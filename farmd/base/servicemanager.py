@@ -11,7 +11,7 @@ from contextlib import suppress
 from farmd.base.waiting import to_next
 
 HANG_S = 30.0
-"""systemd ends a farmd that says nothing for so long, and starts another: before the engine leaves the farm."""
+"""systemd ends a farmd that says nothing for this long, and starts another: before the engine leaves the farm."""
 
 
 async def show_life() -> None:

@@ -37,7 +37,7 @@ def to_next(every_s: float, after_s: float = 0.0) -> float:
 
 
 async def in_loose_thread(work: Callable[[], _T]) -> _T:
-    """As `asyncio.to_thread`, for work that may hang for ever: the process ends without waiting for it."""
+    """As `asyncio.to_thread`, for work that may hang forever: the process ends without waiting for it."""
     result: Future[_T] = Future()
     result.set_running_or_notify_cancel()
 

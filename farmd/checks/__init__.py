@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks tell whether an application is well. Each kind has a file; `probe` is their interface, `kinds` their list."""
+"""Checks tell if an application is healthy. Each kind has a file; `probe` is their interface, `kinds` their list."""

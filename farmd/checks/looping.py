@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SafeKit's custom checkers: a script that goes on for ever and says by `safekit set` how things are."""
+"""SafeKit's custom checkers: a script that goes on forever and says by `safekit set` how things are."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _AGAIN_S = 5.0
 _LOOK_S = 10.0
 """How often farmd looks whether a signal has stopped the checker, and whether the checker is silent."""
 _SILENT_S = 60.0
-"""A checker that has said nothing for so long counts as good until it speaks: it may speak only at a fault."""
+"""A checker that has said nothing for this long counts as good until it speaks: it may speak only at a fault."""
 
 
 class LoopingScript:

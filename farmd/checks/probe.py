@@ -12,11 +12,11 @@ from farmd.host.cgroups import ControlGroup
 
 
 class CheckFailed(Exception):
-    """What was looked at is not well. Its text is the end of a sentence: "nothing listens on 192.0.2.1:80"."""
+    """What was looked at is not healthy. Its text is the end of a sentence: "nothing listens on 192.0.2.1:80"."""
 
 
 class ComingBack(CheckFailed):
-    """Not well now, but being mended: a person restarts a service. It counts as a failure after some time only."""
+    """Not healthy now, but being fixed: a person restarts a service. It counts as a failure after some time only."""
 
 
 class ModuleProbe:

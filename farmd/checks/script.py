@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a script of the module says: exit status 0 is well; otherwise its last line of output tells why not."""
+"""What a script of the module says: exit status 0 means healthy; otherwise its last line of output tells why not."""
 
 from __future__ import annotations
 
@@ -66,4 +66,4 @@ class ScriptCheck(ModuleProbe):
             raise CheckFailed(
                 f"{self._path.name} says: {last}" if last else f"{self._path.name} ended with status {status}"
             )
-        return last or f"{self._path.name} says it is well"
+        return last or f"{self._path.name} says it is healthy"

@@ -143,7 +143,7 @@ class CheckWatch:
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
     async def _look(self) -> tuple[bool, str, bool]:
-        """One look: whether the subject is well, what was seen in words, and whether the subject is coming back."""
+        """One look: whether the subject is healthy, what was seen in words, and whether the subject is coming back."""
         went_s = 0.0
         for _ in range(_TRIES):
             with Standstill() as standstill:
@@ -176,7 +176,7 @@ class CheckWatch:
     async def _pause(self, interval_s: float | None) -> None:
         if interval_s is None:
             interval_s = self._pace.interval_s if self._steady.settled else self._pace.interval_s / _QUICKER
-        interval_s *= random.uniform(0.9, 1.1)  # Or all checks would look in the same moment for ever.
+        interval_s *= random.uniform(0.9, 1.1)  # Or all checks would look in the same moment forever.
         if interval_s > 5 * _TOGETHER_S:
             interval_s = to_next(_TOGETHER_S, interval_s)
         await asyncio.sleep(min(_LEAST_S, interval_s))

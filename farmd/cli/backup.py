@@ -79,7 +79,7 @@ def restore(
         saved, others = Revision.decode(data), data.get("others", {})
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise BadRequest(
-            str(file), f"it is no backup of a cluster ({reason(error)})", "Name a file that `farmctl backup` wrote"
+            str(file), f"it is not a backup of a cluster ({reason(error)})", "Name a file that `farmctl backup` wrote"
         ) from error
     members = farmfile.parse(saved.files.farm_toml, file, host_name=saved.made_by).members
     places = {one.addresses[0]: one.name for one in members}

@@ -51,7 +51,7 @@ def init(
     try:
         address = ip_address(vip)
     except ValueError as error:
-        raise BadRequest("--vip", f"{vip!r} is no IP address", "Give an address that no server has yet") from error
+        raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
     if _is_done(session, address, port):
         return
     founding.check_new(founding.FOLDER)
@@ -118,7 +118,7 @@ def join(
         own = str((founding.address_towards if witness else founding.address_beside)(there))
     except ValueError as error:
         raise BadRequest(
-            "ADDRESS", f"{address!r} is no IP address", "Copy the line that the other server printed"
+            "ADDRESS", f"{address!r} is not an IP address", "Copy the line that the other server printed"
         ) from error
     _judge(host.judge_without_filter(ask_host.ask(examine.PINS)) if witness else examine.bare())
     authority = caller.authority_of(address, known)

@@ -250,7 +250,7 @@ def not_in_force(session: Session, subject: str, cause: str) -> TimedOut:
                     mute.append(member["name"])
     if reasons:
         return TimedOut(
-            subject, f"{cause}: {'; '.join(reasons)}", "Mend that: the node then takes the revision by itself"
+            subject, f"{cause}: {'; '.join(reasons)}", "Fix that: the node then takes the revision by itself"
         )
     if mute:
         step = f"Run `systemctl start farmd` on {listed(mute)}: it then takes the revision by itself"

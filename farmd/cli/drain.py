@@ -290,7 +290,7 @@ def _progress(client: Client, node: str) -> DrainProgress | None:
     for member in members:
         if member["name"] == node:
             return DrainProgress(node, member["state"], member["connections"])
-    raise NotFound(f"node {node}", "it is no member of the farm any more", "See `farmctl status`")
+    raise NotFound(f"node {node}", "it is no longer a member of the farm", "See `farmctl status`")
 
 
 def _show(session: Session, progress: DrainProgress) -> None:

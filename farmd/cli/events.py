@@ -61,7 +61,7 @@ def events(
 
 
 def _follow(session: Session, client: Client, after: int) -> None:
-    """Print events for ever. A farmd that is restarted meanwhile costs a remark, no event."""
+    """Print events forever. A farmd that is restarted meanwhile costs a remark, no event."""
     page: Sequence[EventData] = client.events(after, _PAGE).data["events"]
     while True:
         _print(session, page)

@@ -94,7 +94,7 @@ def explain(
         raise FarmError(
             f"the filter on {data['proof']['node']}",
             "it does not do what the nodes have agreed on",
-            "Ask again. If it stays so, restart farmd on that node, and report this with the output above",
+            "Ask again. If this persists, restart farmd on that node, and report this with the output above",
         )
 
 
@@ -127,7 +127,7 @@ def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str |
     if endpoint.port is None and not portless:
         raise BadRequest(text, "the port is missing", "Write VIP:PORT, such as 192.0.2.10:443 or [2001:db8::10]:443")
     if slash and name not in [protocol.value for protocol in Protocol]:
-        raise BadRequest(text, f"{name!r} is no protocol of a rule", "Write /tcp or /udp, or leave it out")
+        raise BadRequest(text, f"{name!r} is not a protocol of a rule", "Write /tcp or /udp, or leave it out")
     return endpoint, name or None
 
 

@@ -67,9 +67,9 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
             change(session, is_quiet=True, remove=node, alone=alone_now)
     with _half_done(node):
         _rekey(session, others, alone=alone)
-    wait_for_voters(session, f"{node} is no member any more")
+    wait_for_voters(session, f"{node} is no longer a member")
     tell_missing_vote(session)
-    session.done(f"{node} is no member any more. To remove farmd from it, run `apt-get purge farmd` there.")
+    session.done(f"{node} is no longer a member. To remove farmd from it, run `apt-get purge farmd` there.")
 
 
 @verb()
@@ -148,7 +148,7 @@ def _or_keep(session: Session, member: MemberData) -> Iterator[None]:
         raise
     except FarmError:
         if was_drained_for_it:
-            note(f"{node} stays drained. If it is still a member and shall serve, run `farmctl ready {node}`")
+            note(f"{node} stays drained. If it is still a member and should serve, run `farmctl ready {node}`")
         raise
 
 

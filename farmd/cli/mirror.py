@@ -157,7 +157,7 @@ def cover(
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
     if failed := [f"{path} is not covered: {error}" for path, error in found if error is not None]:
-        raise Refused("farmctl mirror cover", "; ".join(failed), "Mend that, then run it again")
+        raise Refused("farmctl mirror cover", "; ".join(failed), "Fix that, then run it again")
 
 
 @verb()

@@ -86,7 +86,7 @@ def restart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> 
 
 @verb(any_node=True)
 def stopstart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Stop a module on this node, then start it anew.
+    """Stop a module on this node, then start it again.
 
     Unlike after `restart`, the module first waits for everything that it needs before a start.
     """
@@ -104,7 +104,7 @@ def pause(session: Session, module: ModuleArgument) -> None:
     """Pause a module's checks on this node.
 
     While you work on the application, a failed check does not restart or stop it. Clients still go only to nodes where
-    the application is well. If this server fails, another server takes over. Only `farmctl module resume` ends the
+    the application is healthy. If this server fails, another server takes over. Only `farmctl module resume` ends the
     pause.
     """
     answer = session.client().order_module(module, "pause")
@@ -139,7 +139,7 @@ def boot(
 def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
     """Mode mirror: let the module's other node run it.
 
-    Run this command on the primary. farmctl waits until the module is well on the other node.
+    Run this command on the primary. farmctl waits until the module is healthy on the other node.
 
     The swap is refused if a service is masked or not installed there. The swap fails if the application does not start
     there.
@@ -174,7 +174,7 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
 
 
 def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
-    """The module here, when it follows the other node, where it is well. Raises FarmError with where it is instead."""
+    """The module here, once it is healthy on the other node and this node follows. FarmError tells any other state."""
     mine, theirs = here.module(module).data, there.module(module).data
     peer, failure = mine["peer"], ""
 
@@ -189,10 +189,10 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
     is_over = wait_until(is_settled, wait_s)
     if failure:
         now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
-        step = f"{now}. Mend that on {peer}, then run `farmctl --node {peer} module start {module}`"
+        step = f"{now}. Fix that on {peer}, then run `farmctl --node {peer} module start {module}`"
         raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
     if not is_over:
-        text = f"it is not well on {peer} after {wait_s:g} s: there {condition(theirs)}; here {condition(mine)}"
+        text = f"it is not healthy on {peer} after {wait_s:g} s: there {condition(theirs)}; here {condition(mine)}"
         raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")
     return mine
 

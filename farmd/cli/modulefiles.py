@@ -229,7 +229,7 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str =
     start = f"systemctl start {' '.join(module['services'])}"
     stopped = f".\nIts application is stopped on {stopped_on}"
     if module["mode"] != "mirror":
-        by_hand = f".\nTo go on without farmd, run this where it shall run: {start}" if module["services"] else ""
+        by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
         return f"{stopped}. `farmctl module undo {module['name']}` brings the module back{by_hand}"
     name, has_data = module["name"], copy.get("generation", "0") != "0"
     if has_data and copy["role"] != "primary" and not copy["peer"]["connected"]:
@@ -299,7 +299,7 @@ def _runs(client: Client, module: str) -> bool:
 def put_in_force(session: Session, config: Path, text: str, name: str, *, there: bool, begins: bool = False) -> None:
     """Put the files in force, on all servers if these take orders from each other, and wait until it is so here.
 
-    `there`: the module `name` shall run afterwards. `begins`: if its mirror is new, this server's files count.
+    `there`: the module `name` should run afterwards. `begins`: if its mirror is new, this server's files count.
     """
     others = [] if _takes_orders(config) else [one["name"] for one in _members(session) if not one["self"]]
     try:

@@ -59,7 +59,7 @@ def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None
     if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
         cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
         step = (
-            f"To add {vip} to it run `farmctl module edit {name}`; to start anew, `farmctl module remove {name}` first"
+            f"To add {vip} to it run `farmctl module edit {name}`; to start over, `farmctl module remove {name}` first"
         )
         raise Refused(f"module {name}", cause, step)
 
@@ -85,7 +85,7 @@ def _propose(session: Session, plan: PlanData, wanted: ReadyWishes, *, yes: bool
     """Show the plan. Returns only if the person at the terminal wants it."""
     loses = plan.get("loses", "")
     if loses and yes:
-        step = f"If {wanted.other} has the right data, run this there. Else run it here without --yes, and confirm"
+        step = f"If {wanted.other} has the right data, run this there. Otherwise run it here without --yes, and confirm"
         raise Refused(f"--with {wanted.other}", loses, step)
     if not session.json:
         say(plan["text"])

@@ -57,5 +57,5 @@ def require_started(module: ModuleData) -> None:
     """Raises FarmError if the module's application does not start."""
     if trouble := start_failure(module):
         name = module["name"]
-        step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
+        step = f"Fix that, then run `farmctl module start {name}`; see `farmctl module output {name}`"
         raise FarmError(f"module {name}", trouble, step)

@@ -108,7 +108,7 @@ def _count(call: _Call) -> int:
 
 
 def _open_traffic(call: _Call) -> int:
-    """`saferpc_send vipd SETGROUPS ...` does nothing. farmd gives a node clients while its application is well."""
+    """`saferpc_send vipd SETGROUPS ...` does nothing. farmd gives a node clients while its application is healthy."""
     return 0
 
 

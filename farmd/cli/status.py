@@ -79,7 +79,7 @@ def status(
     each module, unless somebody stopped the module. Each started mirror can be used, and has no split brain. No problem
     is marked `!!`, as for example a full disk is, or a database without a standby.
 
-    SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 on a node that is drained, unwell
+    SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
     last heartbeat.
 
@@ -157,7 +157,7 @@ def _unserved(status: FarmStatus) -> Iterator[str]:
 
 
 def _hindered(member: MemberData) -> Iterator[str]:
-    """What a member does not serve. One that recovers and has clients again is well."""
+    """What a member does not serve. One that recovers and has clients again is healthy."""
     for share in member["groups"]:
         why = share.get("hindrance")
         if why and not share["effective_weight"]:
@@ -257,7 +257,7 @@ def _facts(status: FarmStatus, now: str) -> str:
 
 
 def _voters(status: FarmStatus) -> str:
-    """The voters in force; "" if all members vote and shall go on so."""
+    """The voters in force; "" if all members vote and should go on so."""
     names = [member["name"] for member in status["members"] if member["voter"]]
     if "voter_change" in status:
         return f"{', '.join(names)} (a change of the voters has not ended)"
@@ -270,7 +270,7 @@ def _story(status: FarmStatus, now: str) -> str:
         return ""
     text = told[-1]["text"]
     if not status["problems"]:  # A trouble can end after its story.
-        text = text.partition(" It is not well yet")[0]
+        text = text.partition(" It is not healthy yet")[0]
     return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
 
 

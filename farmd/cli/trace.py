@@ -85,11 +85,11 @@ def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[s
         checked += ["--client", str(ip_network(client, strict=False))] if client else []
     except ValueError as error:
         step = "Write 203.0.113.7, 203.0.113.0/24 or 2001:db8::/64"
-        raise BadRequest(f"--client {client}", "it is no address and no network", step) from error
+        raise BadRequest(f"--client {client}", "it is neither an address nor a network", step) from error
     try:
         checked += ["--vip", str(ip_address(vip))] if vip else []
     except ValueError as error:
-        raise BadRequest(f"--vip {vip}", "it is no address", "`farmctl status` lists the VIPs") from error
+        raise BadRequest(f"--vip {vip}", "it is not an address", "`farmctl status` lists the VIPs") from error
     for each in verdicts:
         if each not in _VERDICTS:
             raise BadRequest(f"--verdict {each}", "there is no such verdict", f"Write one of {', '.join(_VERDICTS)}")

@@ -65,7 +65,7 @@ def upgrade(
         raise Refused(
             "the upgrade",
             f"the cluster is not healthy: {'; '.join(reasons)}",
-            "Mend that first: `farmctl status` says how. To upgrade without mending it, use --force",
+            "Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
         )
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
     away = [member["name"] for member in members if member["state"] in SILENT]  # None without --force.

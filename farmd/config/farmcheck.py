@@ -76,7 +76,7 @@ def _members(file: FarmFile) -> Iterator[Mistake]:
     taken = {member.number for member in file.member}
     free = min(set(range(len(taken) + 1)) - taken)
     for path, number, owner in _repeated(numbers):
-        yield Mistake(path, f'{number} is already the number of "{owner}"', f"Take a free one, such as {free}.")
+        yield Mistake(path, f'{number} is already the number of "{owner}"', f"Choose a free one, such as {free}.")
     if all(member.role is Role.WITNESS for member in file.member):
         yield Mistake(("member", 0, "role"), "every member is a witness", 'Give at least one the role "node".')
 
@@ -133,7 +133,9 @@ def _voters(file: FarmFile) -> Iterator[Mistake]:
     for i, member in enumerate(file.member):
         if member.role is Role.WITNESS and member.name not in file.farm.voters:
             step = "Add it to voters in [farm], or remove the member."
-            yield Mistake(("member", i, "role"), f'"{member.name}" is a witness but no voter, so it does nothing', step)
+            yield Mistake(
+                ("member", i, "role"), f'"{member.name}" is a witness but not a voter, so it does nothing', step
+            )
 
 
 def _profile(file: FarmFile) -> Iterator[Mistake]:
@@ -168,7 +170,7 @@ def _virtual_mac(file: FarmFile) -> Iterator[Mistake]:
     text, group = mac.hex(":"), bool(mac[0] & 1)
     if delivery is Delivery.MULTICAST and not group:
         step = f"Take one whose first byte is odd, such as {mac[0] | 1:02x}."
-        yield Mistake(here, f'{text} is no group address, which delivery "multicast" needs', step)
+        yield Mistake(here, f'{text} is not a group address, which delivery "multicast" needs', step)
     elif delivery is Delivery.FLOOD and group:
         step = f'Take one whose first byte is even, such as {mac[0] & 0xFE:02x}, or delivery = "multicast".'
         yield Mistake(here, f'{text} is a group address, and delivery "flood" needs a unicast one', step)
@@ -289,4 +291,4 @@ def _health(file: FarmFile) -> Iterator[Mistake]:
             and place.port in rule.port
             and place.address in (rule.vip, _ANY[rule.vip.version])
         ):
-            yield Mistake(here, f'rule "{rule.name}" uses port {place.port} already', "Take a port that no rule has.")
+            yield Mistake(here, f'rule "{rule.name}" uses port {place.port} already', "Choose a port that no rule has.")

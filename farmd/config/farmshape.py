@@ -165,7 +165,9 @@ def ports_value(value: object) -> range:
         raise refuse(f"is {shown(value)}, which names no ports", hint)
     first, last = int(match[1]), int(match[2])
     if not 1 <= first <= last <= ALL_PORTS[-1]:
-        raise refuse(f"is {shown(value)}, which is no range of ports from 1 to {ALL_PORTS[-1]}, lower end first", hint)
+        raise refuse(
+            f"is {shown(value)}, which is not a range of ports from 1 to {ALL_PORTS[-1]}, lower end first", hint
+        )
     return range(first, last + 1)
 
 

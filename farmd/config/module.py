@@ -114,7 +114,7 @@ class ModuleCheck:
     slow_s: float | None = None
     """http: an answer that takes longer is a failure."""
     certificate_s: float | None = None
-    """http: the server's certificate has to last for so long."""
+    """http: the server's certificate has to last for this long."""
     at_least: int = 1
     at_most: int | None = None
     """proc: how many processes are right."""
@@ -146,7 +146,7 @@ class ModuleRule:
 
 @dataclass(frozen=True, slots=True)
 class Safeguards:
-    """What keeps a module from being restarted for ever, and its scripts from hanging for ever."""
+    """What keeps a module from being restarted forever, and its scripts from hanging forever."""
 
     max_loop: int = 3
     """Restarts for a failure within `loop_interval_s`; the next failure stops the module."""
@@ -202,7 +202,7 @@ class ModuleConfig:
     boot_delay_s: float = 0.0
     when_all_fail: AllFail = AllFail.KEEP
     slow_start_s: float = 0.0
-    """For so long a node whose application is well again gets fewer clients than its share."""
+    """For this long a node whose application is healthy again gets fewer clients than its share."""
     guard: Safeguards = Safeguards()
     environment: Mapping[str, str] = field(default_factory=dict)
     """What its scripts find in their environment."""

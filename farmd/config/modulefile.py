@@ -176,14 +176,14 @@ def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
     for i, rule in enumerate(file.rule):
         if rule.vip is not None and rule.vip not in addresses:
             listed = ", ".join(map(str, addresses))
-            yield Mistake(("rule", i, "vip"), f"{rule.vip} is no VIP of this module", f"Its VIPs are {listed}.")
+            yield Mistake(("rule", i, "vip"), f"{rule.vip} is not a VIP of this module", f"Its VIPs are {listed}.")
     for unit, settings in file.settings.items():
         if unit not in file.services:
-            yield Mistake(("settings", unit), f'"{unit}" is no service of this module', "Name one of `services`.")
+            yield Mistake(("settings", unit), f'"{unit}" is not a service of this module', "Name one of `services`.")
         for name, value in settings.items():
             if not name.isalnum() or not value.isprintable():
                 step = 'Write them as in the unit\'s [Service] section: Nice = "5".'
-                yield Mistake(("settings", unit, name), f'"{name[:40]}" is no setting of a service', step)
+                yield Mistake(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
     yield from _pair_mistakes(file)
     yield from _check_mistakes(file)
     yield from _rule_mistakes(file)
@@ -215,13 +215,13 @@ def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
         yield Mistake(("nodes",), "a mirror has two nodes", 'Write nodes = ["node1", "node2"].')
     elif file.nodes and file.default_primary and file.default_primary not in file.nodes:
         step = f"Its nodes are {' and '.join(file.nodes)}."
-        yield Mistake(("default_primary",), f'"{file.default_primary}" is no node of this mirror', step)
+        yield Mistake(("default_primary",), f'"{file.default_primary}" is not a node of this mirror', step)
     if not file.directories:
         step = 'Write directories = ["/srv/db"]; for an application without data use mode = "light".'
-        yield Mistake(("directories",), "nothing says which directories both nodes shall have", step)
+        yield Mistake(("directories",), "nothing says which directories both nodes should have", step)
     for i, path in enumerate(file.directories):
         if not path.startswith("/") or ".." in path.split("/") or not path.strip("/"):
-            yield Mistake(("directories", i), f'"{path[:60]}" is no directory', 'Write one such as "/srv/db".')
+            yield Mistake(("directories", i), f'"{path[:60]}" is not a directory', 'Write one such as "/srv/db".')
     if file.image and file.exclude:
         yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):
@@ -280,7 +280,7 @@ def _wrong_target(key: str, target: str) -> tuple[str, str] | None:
         elif key == "script" and (target.startswith("/") or ".." in target.split("/")):
             raise ValueError(f'is "{target[:60]}", outside of the module')
     except re.error as error:
-        return f"is no regular expression: {error}", "Write a process's name."
+        return f"is not a regular expression: {error}", "Write a process's name."
     except ValueError as error:
         text = str(error)
         return (text if text.startswith("is ") else f'is "{target[:60]}", not an IP address', _EXAMPLES[key])

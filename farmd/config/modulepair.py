@@ -31,7 +31,7 @@ REGISTER_PORT = 4808
 
 
 def register_places(config: FarmConfig) -> dict[NodeId, str]:
-    """Where the farm's voters answer for registers. Empty: two servers are no majority without each other."""
+    """Where the farm's voters answer for registers. Empty: two servers are not a majority without each other."""
     voters = [member for member in config.members if member.id in config.voters and len(config.members) > 2]
     return {member.id: place_of(member, REGISTER_PORT) for member in voters}
 
@@ -61,7 +61,7 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
 
 
 def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
-    """Refused if other files shall be replicated, by another port, or between other nodes: a mirror keeps these.
+    """Refused if other files would be replicated, by another port, or between other nodes: a mirror keeps these.
 
     New files would not be on the second server. A new node would lose what it has in these directories, and nobody
     would have been asked.
@@ -129,7 +129,7 @@ def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[P
             yield Problem(place, 0, 0, f"a mirror needs exactly two nodes, and the farm has {len(nodes)}", step)
         for name in (name for name in (*pair.nodes, pair.default_primary) if name and name not in nodes):
             step = f"Name two of {', '.join(sorted(nodes))}."
-            yield Problem(place, 0, 0, f'"{name}" is no node of this farm', step)
+            yield Problem(place, 0, 0, f'"{name}" is not a node of this farm', step)
         for other, theirs in before:
             if not {*pair.nodes} & {*theirs.nodes}:
                 continue

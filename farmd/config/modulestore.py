@@ -178,7 +178,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
     A mistyped one would be made and replicated, and the data would not.
     """
     pair = next(module.pair for module in config.modules if module.name == name)
-    with suppress(ConfigError):  # What is wrong with the current version may be mended just now.
+    with suppress(ConfigError):  # What is wrong with the current version may be fixed just now.
         check_contents(name, load_any(current).pair, pair)
     if pair is None or config.me.name not in pair.nodes:
         return

@@ -83,7 +83,7 @@ def lost_in_toml(module: ModuleConfig) -> Iterator[str]:
     """What a package of SafeKit does that its `module.toml` does not say; a sentence each."""
     for check in module.checks:
         if check.goes_on:
-            yield f"{check.target} is called once for each check: it must exit with status 0 if all is well"
+            yield f"{check.target} is called once for each check: it must exit with status 0 if everything is fine"
         if check.family and f"{check.family}." in module.failover:
             yield f"{check.resource} is {check.kind}.{check.name} in failover rules now"
         if check.services:

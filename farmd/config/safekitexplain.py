@@ -26,7 +26,7 @@ class Explained:
 def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
     """Every word of an unpacked package, and the macros that can be set, with its own values.
 
-    Nothing of a file that is no XML: the reader says it, with its place.
+    Nothing of a file that is not XML: the reader says it, with its place.
     """
     try:
         tree = parse_xml((package / USERCONFIG).read_text(errors="replace"))

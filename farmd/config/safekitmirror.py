@@ -25,15 +25,15 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
     directories = tuple(element.attributes.get("dir", "").rstrip("/") for element in found)
     for element, path in zip(found, directories, strict=True):
         if not path.startswith("/"):
-            wrong(element, f'dir="{path[:60]}" is no directory', "Write its whole path.")
+            wrong(element, f'dir="{path[:60]}" is not a directory', "Write its whole path.")
     if not found:
-        wrong(service, "nothing says which directories both servers shall have", 'Add <rfs><replicated dir="..."/>.')
+        wrong(service, "nothing says which directories both servers should have", 'Add <rfs><replicated dir="..."/>.')
     nodes = re.findall(r"[^,\s]+", service.attributes.get("nodes", ""))
     port = service.attributes.get("port", str(MIRROR_PORT))
     if len(set(nodes)) not in (0, 2) or len(nodes) > 2:
         wrong(service, f"a mirror has two nodes, not {', '.join(nodes)[:60]}", "Write `--set NODES=node1,node2`.")
     if not re.fullmatch(r"[1-9]\d{0,4}", port) or int(port) > 65535:
-        wrong(service, f'"{port[:20]}" is no port', "Write `--set MIRROR_PORT=7801`.")
+        wrong(service, f'"{port[:20]}" is not a port', "Write `--set MIRROR_PORT=7801`.")
         port = str(MIRROR_PORT)
     primary = service.attributes.get("defaultprim", "alone")
     return PairConfig(

@@ -76,7 +76,7 @@ def unpack(package: Path, target: Path) -> None:
                 path.write_bytes(data)
                 path.chmod(0o755 if path.parent == target / "bin" else 0o644)
     except (zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, RuntimeError, ValueError) as error:
-        raise _refused(package, f"it is no zip file: {error}") from None
+        raise _refused(package, f"it is not a zip file: {error}") from None
     except FileNotFoundError:
         raise ConfigError.of_file(package, "there is no such file", "Name a .safe package, or a folder.") from None
     except OSError as error:  # Such as a name that is a file and a folder at once.
@@ -98,7 +98,7 @@ def parse_settings(settings: list[str]) -> dict[str, str]:
     for one in settings:
         name, equal, value = one.partition("=")
         if not name or not equal:
-            raise BadRequest("--set", f'"{one}" is no macro with a value', "Write --set NAME=VALUE")
+            raise BadRequest("--set", f'"{one}" is not a macro with a value', "Write --set NAME=VALUE")
         values[name] = value
     return values
 

@@ -71,7 +71,7 @@ _TO = SafeTag(
     _DONE,
     "what is checked",
     {
-        "addr": _done("the address; a module is looked up on this server only, whatever stands here"),
+        "addr": _done("the address; a module is looked up on this server only, whatever is written here"),
         "port": _done("the port"),
         "interval": _EVERY,
         "timeout": _PATIENCE,
@@ -155,7 +155,7 @@ TAGS: dict[str, SafeTag] = {
         "virtual IPs and who gets which client",
         {
             "tcpreset": _idle("connections of a node that stops are kept until they end"),
-            "scriptcontrol": _idle("clients come only after the application is well, whatever scripts do"),
+            "scriptcontrol": _idle("clients come only after the application is healthy, whatever scripts do"),
         },
         ("interface_list", "loadbalancing_list"),
     ),

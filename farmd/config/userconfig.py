@@ -351,7 +351,7 @@ class _UserconfigReader:
             return low
         text = element.attributes.get(name, str(usual)).strip()
         if not re.fullmatch(r"-?\d{1,9}", text) or not low <= int(text) <= high:
-            self._wrong(element, f'{name}="{text[:40]}" in <{element.name}> is no number from {low} to {high}', step)
+            self._wrong(element, f'{name}="{text[:40]}" in <{element.name}> is not a number from {low} to {high}', step)
             return low
         return int(text)
 
@@ -369,7 +369,7 @@ class _UserconfigReader:
         try:
             return ip_address(text)
         except ValueError:
-            cause = f'{name}="{text[:60]}" in <{element.name}> is no IP address'
+            cause = f'{name}="{text[:60]}" in <{element.name}> is not an IP address'
             self._wrong(element, cause, "Write an address, not a name.")
             return None
 
@@ -378,7 +378,7 @@ class _UserconfigReader:
         try:
             re.compile(text or "")
         except re.error as error:
-            self._wrong(element, f'{name}="{text}" is no regular expression: {error}', "Correct it.")
+            self._wrong(element, f'{name}="{text}" is not a regular expression: {error}', "Correct it.")
             return None
         return text or None
 

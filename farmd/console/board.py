@@ -146,7 +146,7 @@ def _of_share(member: MemberData, group: str) -> Slab:
 
 
 def _of_module(module: ModuleData) -> Slab | None:
-    """What its own state says; None if it is well and shares clients with others."""
+    """What its own state says; None if it is healthy and shares clients with others."""
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
         return Slab("", say("state.stopped"), module["trouble"])

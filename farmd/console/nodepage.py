@@ -119,7 +119,7 @@ def _without(seen: Seen, service: Service, name: str, slab: Slab) -> str:
 
 
 def contact(seen: Seen, member: MemberData) -> list[tuple[str, str, bool]]:
-    """When it heard each other member last, by its own word if it answers; and whether that is well."""
+    """When it heard each other member last, by its own word if it answers; and whether that member is present."""
     said = seen.of(member["name"])
     others = [] if said is None else [one for one in said["members"] if one["name"] != member["name"]]
     return [(one["name"], _ago(one["last_heard_seconds"]), one["state"] not in GONE) for one in others]

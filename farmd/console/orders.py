@@ -190,7 +190,7 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> OrderQu
     old = max((part["weight"] for part in member["groups"]), default=100)
     text = given.get("weight", str(old))
     if not text.isascii() or not text.isdigit() or int(text[:4]) > MAX_WEIGHT:
-        raise BadRequest("weight", f"{text!r} is no weight", f"Give a whole number from 0 to {MAX_WEIGHT}")
+        raise BadRequest("weight", f"{text!r} is not a weight", f"Give a whole number from 0 to {MAX_WEIGHT}")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/weight", {"weight": int(text)})
     title, detail = say("order.weight_title", node=name), say("order.weight_detail")
     then = _shares(seen, {name: int(text)})

@@ -72,7 +72,7 @@ def _answers(cell: Slab) -> bool:
 
 
 def _is_stopped(cells: list[Slab]) -> bool:
-    """Whether people have stopped it everywhere: that is no failure."""
+    """Whether people have stopped it everywhere: that is not a failure."""
     return all(cell.word == say("state.stopped") and not cell.note for cell in cells)
 
 
@@ -119,7 +119,7 @@ def after_a_loss(seen: Seen) -> Statement | None:
     if not (lost := seen.lost):
         return None
     name = lost[0]["name"]
-    # A server that is cut off hears nobody, however well the others are.
+    # A server that is cut off hears nobody, however healthy the others are.
     says = say("nodepage.switch_on" if seen.has_lease(seen.asked) else "overview.look_at", node=_names(lost))
     detail = say("nodepage.switch_on_detail" if len(lost) == 1 else "overview.switch_on_many")
     return Statement("next", "", says, detail, (say("overview.look_node", node=name), node_href(name)))

@@ -198,7 +198,7 @@ async def join(lookout: Lookout, visit: Visit, _: PageAddress) -> Page:
 
 
 async def add_module(lookout: Lookout, visit: Visit, wanted: PageAddress) -> Page:
-    """Choose what shall never stop; say where clients find it; see what would be written."""
+    """Choose what should never stop; say where clients find it; see what would be written."""
     seen, given = await lookout.look(visit), wanted.query
     ready = given.get("ready", "")
     if not ready:

@@ -82,7 +82,7 @@ class SignIn:
         except FarmError as error:
             if "ticket" not in body or isinstance(error, NotPermitted):
                 return await self._page(request, to, error)
-            # After a change farmd starts anew here, too. The browser asks again, and nobody has to sign in.
+            # After a change farmd restarts here, too. The browser asks again, and nobody has to sign in.
             html = self._templates.get_template("error.html").render(error=error, status=503)
             return HTMLResponse(html, 503, {"Content-Security-Policy": RULES, **HEADERS})
         response = RedirectResponse(to, 303)

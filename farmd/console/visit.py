@@ -25,7 +25,7 @@ from farmd.model.callers import AccessRole
 
 COOKIE = "__Host-farmd"
 _LOOK_S = 0.4
-"""For so long one look at the cluster serves everybody."""
+"""For this long one look at the cluster serves everybody."""
 _OTHERS_S = 1.0
 """Other nodes have so long to say how they are."""
 _EVENTS = 60

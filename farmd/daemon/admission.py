@@ -162,7 +162,7 @@ class ClusterAdmission(Part):
 def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
     """The new member: it replaces a lost member, or gets the lowest free number. Refused if name or address is taken.
 
-    A member may join again with its own name and address: its first join was cut short, or it was installed anew. Its
+    A member may join again with its own name and address: its first join was cut short, or it was reinstalled. Its
     engine cannot be running, because the joining server answers on the engine's port.
     """
     name, address = asked.name, asked.address

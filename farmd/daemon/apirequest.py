@@ -68,7 +68,7 @@ class Query:
         try:
             return Protocol(text)
         except ValueError as error:
-            raise BadRequest("protocol", f"{text!r} is no protocol of a rule", "Give tcp or udp") from error
+            raise BadRequest("protocol", f"{text!r} is not a protocol of a rule", "Give tcp or udp") from error
 
     def packet(self) -> PacketKind:
         """The kind of packet; one that opens a connection if none is given."""

@@ -74,7 +74,7 @@ class ApplicationFence(Part):
 
 
 def _may_start(keeper: ModuleKeeper) -> bool:
-    """Whether the application is starting here, or may start at any moment. It gets its buckets only when it is well.
+    """Whether the application is starting here, or may start at any moment. It gets its buckets only once healthy.
 
     False for an application that still runs after this node has ceased to be primary.
     """

@@ -124,7 +124,7 @@ class DaemonBackend(ServerBackend):
         return done
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """End the drain of `member`, and call it back if it has left. `alone`: it shall serve without a majority."""
+        """End the drain of `member`, and call it back if it has left. `alone`: it should serve without a majority."""
         if alone:
             return await self._go_on_alone(self._serving(member))
         target, peers = self._config.member(member), (await self._engine.report()).peers
@@ -152,7 +152,7 @@ class DaemonBackend(ServerBackend):
         view, text = (await self._engine.report()).view, f"{member} takes its share again"
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
-            text = f"{member} is not drained, but has the weight 0. For clients run `farmctl weight {member} 100`"
+            text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
         return await self._order(text, kind="ready", member=target.id)
 
     async def _order(self, text: str, **order: Any) -> Operation:
@@ -166,7 +166,7 @@ class DaemonBackend(ServerBackend):
         if any(disk_problems(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
-                "Until that is mended, a restart of all servers may undo this order"
+                "Until that is fixed, a restart of all servers may undo this order"
             )
         return Operation(accepted=True, text=text)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names a server that sends a member's heartbeats from an address that is no member's: mostly a clone of that member.
+"""Names a server that sends a member's heartbeats from an address that is not a member's: usually that member's clone.
 
 The kernel drops these datagrams before the engine sees them (`farmd.cluster.engine.sourcefilter`). A raw socket gets
 copies. farmd reads a few of them each second, so a flood costs little, but may hide the clone.
@@ -87,5 +87,5 @@ class CloneWatch(Part):
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
                 if source not in known and opened == Dropped(DropReason.MISNUMBERED):
                     name = self._names[sender_of(datagram)]
-                    found.add(f"{source} sends as {name}, which has another address: it is ignored. {_MAYBE}")
+                    found.add(f"{source} sends as {name}, which has a different address: it is ignored. {_MAYBE}")
         return found

@@ -72,7 +72,7 @@ class ClusterNodes(Part):
         with suppress(FarmError):
             if len(read_key_file(self._config.key_file).keys) == 1:
                 return True
-        with suppress(ValueError):  # `client` is no IP address: the request may have named none.
+        with suppress(ValueError):  # `client` is not an IP address: the request may have named none.
             place = ip_address(client)
             place = getattr(place, "ipv4_mapped", None) or place
             return any(place in member.addresses for member in self._config.members)

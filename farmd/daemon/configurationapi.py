@@ -117,7 +117,7 @@ class ConfigurationApi(Part):
         for member, why in behind.items():
             if why:
                 text = f"{member.name} cannot take the newest revision of the configuration: {why}"
-                step = f"Mend that on {member.name}: it then takes the revision by itself"
+                step = f"Fix that on {member.name}: it then takes the revision by itself"
                 problems.append(ProblemData(severity="warning", text=text, next_step=step))
         if self._former:
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
@@ -379,7 +379,7 @@ def _unconfirmed(left_s: float) -> ProblemData:
     """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
     if left_s < -_UNDO_S:
         text = f"this server should have undone the unconfirmed change {round(-left_s)} s ago, and has not"
-        step = "See `farmctl events` for the cause, such as a full disk. Mend that: the undo then goes on by itself"
+        step = "See `farmctl events` for the cause, such as a full disk. Fix that: the undo then goes on by itself"
         return ProblemData(severity="error", text=text, next_step=step)
     text = f"farmd undoes the last change of the configuration in {max(0, round(left_s))} s"
     step = "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`"

@@ -78,7 +78,7 @@ def _way_out(status: Mapping[str, Any]) -> str:
     if status["split"]:
         return module_split_advice(status["name"])
     if status.get("barred"):
-        return "Mend that on this server. Then the other one brings this copy up to date"
+        return "Fix that on this server. Then the other one brings this copy up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
     mixture = ", though the files here are a mixture of old and new"

@@ -23,7 +23,7 @@ from farmd.model.rules import Rule
 from farmd.modules.keeper import ModuleKeeper
 
 _LOOK_S, _AGAIN_S = 1.0, 20.0
-"""Seconds between checks whether the VIPs have another MAC address, and whether our routing rules were removed."""
+"""Seconds between checks whether the VIPs have a different MAC address, and whether our routing rules were removed."""
 
 
 def before_vips(config: FarmConfig) -> None:

@@ -36,7 +36,7 @@ _LONGEST_S = 120.0
 _ANSWER_S = 90.0
 """How long an application that was started may take until it answers clients."""
 _REACH_S = 15.0
-"""How long an application that is well on its own node may take until it answers the other node."""
+"""How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _DONE, _FAILED = "module.drilled", "module.drill_failed"
 
@@ -133,7 +133,7 @@ class DrillDesk(Part):
             if not (await self._nodes.call(primary, "GET", module_path(module))).data["serving"]:
                 unwell_s = time.monotonic()
             elif time.monotonic() - unwell_s > _REACH_S:
-                cause = f"it is well on {primary}, but does not answer {node}: {way['trouble']}"
+                cause = f"it is healthy on {primary}, but does not answer {node}: {way['trouble']}"
                 raise FarmError("its new primary", f"{cause}. See the firewall of {primary}", "Open the port")
             await asyncio.sleep(_POLL_S)
         if way["trouble"] or way["running"]:
@@ -178,7 +178,7 @@ class DrillDesk(Part):
                         return
                     for node, data in found.items():
                         if data["trouble"]:
-                            raise FarmError(f"module {module}", f"on {node} it {data['trouble']}", "Mend that")
+                            raise FarmError(f"module {module}", f"on {node} it {data['trouble']}", "Fix that")
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as error:
             step = f"See `farmctl module log {module}`"

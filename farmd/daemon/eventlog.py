@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What happened, kept on disk: a bounded ring of events whose ids increase for ever, also across restarts.
+"""What happened, kept on disk: a bounded ring of events whose ids increase forever, also across restarts.
 
 Two JSON lines files in the state folder: `events.jsonl` is appended to, one `write` a line, and becomes
 `events.1.jsonl` (over the one before) when it holds `keep` lines; so `keep` to 2 x `keep` events are on disk. A

@@ -52,7 +52,7 @@ def with_module(
 
 
 def without_weights(modules: Mapping[str, StoredFile], gone: Collection[str]) -> dict[str, StoredFile]:
-    """Each module.toml without the weights of servers that are no members any more."""
+    """Each module.toml without the weights of servers that are no longer members."""
     changed = dict(modules)
     for path, file in modules.items():
         for name in gone if path.endswith(MODULE_TOML) else ():

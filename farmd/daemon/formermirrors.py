@@ -58,7 +58,7 @@ class FormerMirrors:
                     await self._drop(name, units)
                 except FarmError as error:
                     if name not in self._told:
-                        text = f"is no module any more, but its mirror stays: {error}"
+                        text = f"is no longer a module, but its mirror stays: {error}"
                         self._tell(name, "module.mirror_stays", text)
                     self._told.add(name)
             await asyncio.sleep(_DROP_S)
@@ -110,4 +110,4 @@ class FormerMirrors:
         if failure is not None:
             raise failure
         if units:
-            self._tell(name, "module.let_go", f"is no module any more: systemd runs {', '.join(units)} as before")
+            self._tell(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")

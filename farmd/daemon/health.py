@@ -48,7 +48,7 @@ class ModuleHere:
     state: ModuleState
     readiness: Readiness
     serving: bool | None
-    """Whether its application is well here; None until a new farmd has checked it."""
+    """Whether its application is healthy here; None until a new farmd has checked it."""
 
 
 def module_at(path: str, config: FarmConfig) -> ModuleQuestion | None:
@@ -169,6 +169,6 @@ def _share_trouble(config: FarmConfig, report: EngineReport, group: int) -> str:
     if report.view.weight(group, config.me.id) == 0:
         if config.me.id in report.view.drained:
             return f"{name} is drained"
-        return f"{name} has the weight 0 in group {config.groups[group].name}"
+        return f"{name} has weight 0 in group {config.groups[group].name}"
     planes = report.planes[group] if group < len(report.planes) else Planes()
     return "" if planes.own else f"{name} owns no bucket of group {config.groups[group].name} yet"

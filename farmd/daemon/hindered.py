@@ -20,7 +20,7 @@ START = (
     "If not, start it: `systemctl --failed` and `journalctl -u UNIT` say why it has ended"
 )
 START_FARMD = "Run `systemctl start farmd` on {}"
-_WHY = {Hindrance.NOT_WELL: "its module is not well there", Hindrance.UNATTENDED: "farmd does not run there"}
+_WHY = {Hindrance.NOT_WELL: "its module is not healthy there", Hindrance.UNATTENDED: "farmd does not run there"}
 
 
 def hindrance_of(report: EngineReport, node: NodeId, group: int) -> Hindrance:

@@ -96,7 +96,7 @@ class HostKeeper(Part):
         if config.spare_mac is not None:
             self._reach = Reach(config.virtual_mac, config.spare_mac, hash_key, self._config.virtual_mac)
         self._good: HostPicture | None = None
-        """The host as it was when all was well; None: it has to be set up, as at the start and after a failure."""
+        """The host in its last good state; None: it has to be set up, as at the start and after a failure."""
         self._trouble: FarmError | None = None
         self._isolation = self._remedy = ""
         self._bridges: Sequence[tuple[str, str]] = ()
@@ -279,7 +279,7 @@ class HostKeeper(Part):
             self._good, self._trouble = None, error
             return False
         if changes or self._trouble is not None:
-            done = "; ".join(changes) or "all is well again"
+            done = "; ".join(changes) or "everything is fine again"
             self._tell("host.mended", f"something else had changed this host: {done}")
         self._trouble = None
         # An interface that has appeared just now is handled by the next check.
@@ -308,7 +308,7 @@ class HostKeeper(Part):
         changes = [f"{name} had lost its filter" for name in bare]
         changes += [f"{name} is there now" for name in there if name not in before]
         changes += [f"{name} was made again" for name, one in before.items() if facts[name].ifindex != one.ifindex]
-        changes += [f"{name} has another MAC address" for name, one in before.items() if facts[name].mac != one.mac]
+        changes += [f"{name} has a different MAC address" for name, one in before.items() if facts[name].mac != one.mac]
         try:
             changes += setup.apply(config, [facts[name] for name in there])
         finally:
@@ -329,7 +329,7 @@ class HostKeeper(Part):
         self._engine_knows = serves
 
     async def _gives_way(self) -> bool:
-        """Whether this node shall hand its buckets over because some of its clients get no answer.
+        """Whether this node should hand its buckets over because some of its clients get no answer.
 
         The node keeps them if no other node serves one of its groups: its other clients would lose their last node.
         """

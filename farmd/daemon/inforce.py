@@ -246,7 +246,7 @@ def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchiv
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if the change removes so many voters that the remaining voters are no majority of the present ones."""
+    """Refused if the change removes so many voters that the remaining voters are not a majority of the present ones."""
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
@@ -328,12 +328,12 @@ async def check_agreed(
 
 
 def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: Collection[NodeId]) -> None:
-    """Refused if the servers that answer are no majority of the new voters: they could not take the change back."""
+    """Refused if the servers that answer are not a majority of the new voters: they could not take the change back."""
     if has_majority(after.voters, agreed):
         return
     known = {member.id for member in before.members}
     if new := [member.name for member in after.members if member.id in after.voters - known]:
-        cause = f"with {listed(new)}, the servers that answer now are no majority of the {len(after.voters)} voters"
+        cause = f"with {listed(new)}, the servers that answer now are not a majority of the {len(after.voters)} voters"
         step = (
             "Take the new [[member]] tables out of farm.toml, and add each server with `farmctl invite`. "
             "If you set the new servers up by hand, add --alone"
@@ -342,7 +342,7 @@ def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[Node
     there = {*agreed, *heard}  # A farmd may be restarting after the last change.
     if not has_majority(after.voters, there):
         away = listed([member.name for member in after.members if member.id in after.voters - there])
-        cause = f"without {away}, the servers that answer now are no majority of the new voters"
+        cause = f"without {away}, the servers that answer now are not a majority of the new voters"
         raise Refused("this change", cause, f"Bring {away} back first, or name other `voters` in farm.toml")
 
 

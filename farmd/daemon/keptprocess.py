@@ -30,7 +30,7 @@ _PAUSE_S = 1.0
 """The pause between two looks for a process that is not wanted, and before another try to start one."""
 _LONGEST_PAUSE_S = 30.0
 _STEADY_S = 10.0
-"""A process that lived for so long is started again at once."""
+"""A process that lived for this long is started again at once."""
 _EVERY_S = 1.0
 _ANSWER_S = 1.0
 _MISSES = 3

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A module of mode `light`: runs on one node at a time, and another node takes it over.
 
-The owner is the only node with a weight in the module's group. A node takes the weight when its application is well. It
-gives the weight up when the application has ended and shall not run there any more. A local restart keeps it.
+The owner is the only node with a weight in the module's group. A node takes the weight when its application is healthy.
+It gives the weight up when the application has ended and should not run there any more. A local restart keeps it.
 """
 
 from __future__ import annotations
@@ -126,5 +126,7 @@ class LightModule:
             allowed,
             has_lease=report.started and report.deadline_ns > report.at_ns,
             owners=frozenset(node for node in view.members if view.weights[self._group][node]),
-            able=frozenset(well - view.drained or well),  # If all well nodes are drained, one of them runs the module.
+            able=frozenset(
+                well - view.drained or well
+            ),  # If all healthy nodes are drained, one of them runs the module.
         )

@@ -64,6 +64,6 @@ class ListenerMemory:
 
 
 def _name(rule: Rule) -> str:
-    """A key for `rule` that stays the same when rules are numbered anew."""
+    """A key for `rule` that stays the same when rules are renumbered."""
     udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP has no suffix, as in older files.
     return f"{rule.vip} {rule.ports_text}{udp}"

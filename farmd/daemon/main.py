@@ -227,7 +227,7 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
         rings += [stored.ring] if stored else []  # A reload that waits for a view.
         if len(before.members) > 1 and not any(map(newest.ring.speaks_with, rings)):
             cause = "it has a key that nobody has applied. With that key this server could not talk to the others"
-            step = "If the others have that key, put it back and run `farmctl reload`; else run `farmctl rekey`"
+            step = "If the others have that key, put it back and run `farmctl reload`; otherwise run `farmctl rekey`"
             raise Refused(str(config.key_file), cause, step)
 
 

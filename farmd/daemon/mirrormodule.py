@@ -137,7 +137,7 @@ class MirrorModule:
         return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
 
     def problems(self) -> Iterator[ProblemData]:
-        """What would keep the other node from taking the module over, even if all is well here."""
+        """What would keep the other node from taking the module over, even if everything is fine here."""
         if self.fitness.problem is not None:
             yield self.fitness.problem
         if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
@@ -228,7 +228,7 @@ class MirrorModule:
         try:
             await self._order_promote(accept)
         except DaemonUnreachable as error:
-            step = "If it was added just now, run this again in a moment. Else see `farmctl mirror status`"
+            step = "If it was added just now, run this again in a moment. Otherwise see `farmctl mirror status`"
             cause = f"its mirror cannot be asked: {error.cause}"
             raise Refused(f"module {self._keeper.config.name}", cause, step) from error
         self.wake()
@@ -328,7 +328,7 @@ class MirrorModule:
         return self._seen
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
-        """Say in heartbeats whether the module shall run here. Returns the same for the other node; True if unknown."""
+        """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
         group, wanted = self._group, self._keeper.machine.wanted
         if group is None or not self._engine.goes_by_our_config(report):
             return True

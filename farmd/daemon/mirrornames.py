@@ -17,7 +17,7 @@ class ServerNames:
     members: tuple[Member, ...] = ()
 
     def of(self, config: MirrorConfig) -> tuple[str, str]:
-        """The names of the mirror's nodes 1 and 2. A peer that is no member is named by its address."""
+        """The names of the mirror's nodes 1 and 2. A peer that is not a member is named by its address."""
         host = address(config.peer)[0]
         known = (each.name for each in self.members if each.name != self.own and host in map(str, each.addresses))
         peer = next(known, f"the peer ({host})")

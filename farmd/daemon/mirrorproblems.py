@@ -31,7 +31,7 @@ def worded(name: str, text: str, *, has_module: bool) -> str:
 def disk_advice(why: str) -> str:
     """The next step if an agent does not start because of its disk; else ""."""
     is_disk = why.endswith(("Read-only file system", "Input/output error"))
-    return "See `dmesg` and mend that disk. Until then only the other server can be primary" if is_disk else ""
+    return "See `dmesg` and repair that disk. Until then only the other server can be primary" if is_disk else ""
 
 
 def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
@@ -44,7 +44,7 @@ def cover_problems(status: Mapping[str, Any]) -> Iterator[ProblemData]:
 def module_split_advice(name: str) -> str:
     """The steps that end the split brain of a module. `demote` is refused while the application runs."""
     return (
-        f"Choose the server whose changes shall be lost. Only if it is primary, run `farmctl module stop {name}` and "
+        f"Choose the server whose changes you will lose. Only if it is primary, run `farmctl module stop {name}` and "
         f"`farmctl mirror demote {name}` there. Run `farmctl mirror resync {name} --give-up` there. "
         f"If the server that you keep is not primary, run `farmctl module prim {name} --accept stale` on it. "
         f"If you stopped the module, run `farmctl module start {name}` where you stopped it"

@@ -200,7 +200,7 @@ class Mirrors(Part):
             raise TimedOut(
                 f"mirror {name}",
                 str(status["why"]),
-                f"Try again; if it stays so, see `journalctl -u farm-mirror@{name}`",
+                f"Try again; if this persists, see `journalctl -u farm-mirror@{name}`",
             )
         return status
 
@@ -314,7 +314,7 @@ class Mirrors(Part):
         except DaemonUnreachable:
             told = stopped_status(self.folder(name))
             if wanted:
-                told["why"] = process.trouble or "farmd is starting it. If that lasts, see `farmctl events`"
+                told["why"] = process.trouble or "farmd is starting it. If this persists, see `farmctl events`"
             if advice := disk_advice(told["why"]):
                 told["why"] += f". {advice}"
         except FarmError as error:

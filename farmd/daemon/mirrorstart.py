@@ -53,7 +53,7 @@ class MirrorStarter:
             await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
             reason = self._reason(error)
-            before, self.obstacle = self.obstacle, Obstacle(_FAILS, f"Mend this, then it starts by itself: {reason}")
+            before, self.obstacle = self.obstacle, Obstacle(_FAILS, f"Fix this, then it starts by itself: {reason}")
             if self.obstacle != before:
                 self._tell("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
         else:

@@ -78,7 +78,7 @@ def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> N
         if has_generation(state_dir / "mirrors" / name):
             step = (
                 f"Try again when `farmctl mirror status` on {server} no longer lists it. "
-                "farmd removes the mirror of a removed module by itself; if that lasts, see `farmctl events` there"
+                "farmd removes the mirror of a removed module by itself; if this persists, see `farmctl events` there"
             )
             raise Refused(f"module {name}", f"{server} still has an earlier mirror of this name", step)
 

@@ -87,10 +87,10 @@ async def _wishes(request: Request) -> ReadyWishes:
     try:
         ip_address(vip)
     except ValueError:
-        raise BadRequest("vip", f"{vip!r} is no IP address", "Give the module's virtual IP") from None
+        raise BadRequest("vip", f"{vip!r} is not an IP address", "Give the module's virtual IP") from None
     ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.value("ports", str, default="").split())
     if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
-        raise BadRequest("ports", f"{wrong[0]!r} is no port", "Give ports such as 80 or 53/udp")
+        raise BadRequest("ports", f"{wrong[0]!r} is not a port", "Give ports such as 80 or 53/udp")
     service, other, image = (body.value(name, str, default="") for name in ("service", "with", "image"))
     return ReadyWishes(vip, service, ports, other, body.lines("directories"), image)
 

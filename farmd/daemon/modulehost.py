@@ -55,7 +55,7 @@ from farmd.modules.warming import keep_warm
 _AGAIN_S = 5.0
 """Seconds between two attempts to manage a module."""
 _FIRST_S, _FIRST_LOOK_S = 4.0, 0.02
-"""For so long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
+"""For this long after farmd's start, questions wait until the modules' roles are known. The engine may need 3 s."""
 _TRIM_S = 60.0
 """Seconds between two trims of the scripts' logs."""
 _ORDERS = {
@@ -376,8 +376,8 @@ class ModuleHost(Part):
         if pair is not None and pair.doubts(keeper.standing[0]):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
-            where = f"on this server. If it is in a replicated file, mend it on {pair.peer}"
-            data["way_out"] = f"Mend that {where}. Then run `farmctl module start {name}` here"
+            where = f"on this server. If it is in a replicated file, fix it on {pair.peer}"
+            data["way_out"] = f"Fix that {where}. Then run `farmctl module start {name}` here"
         return data
 
     def _keeper(self, name: str) -> ModuleKeeper:

@@ -56,7 +56,7 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     others = [node.name for node in config.nodes if node != config.me]
     if wanted.other and wanted.other not in others:
         step = f"Name one of {', '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
-        raise BadRequest(f"--with {wanted.other}", "that is no other server of this cluster", step)
+        raise BadRequest(f"--with {wanted.other}", "that is not one of the other servers of this cluster", step)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
@@ -80,7 +80,7 @@ def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> ProblemDa
         needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
         if not needed:
             return None
-        why = f" from {listed(needed)}, as the remaining voters are no majority"
+        why = f" from {listed(needed)}, as the remaining voters are not a majority"
         step, order = "Name at least three servers in `voters` in farm.toml, and run `farmctl apply`", "voters"
     elif config.third_vote:
         return None

@@ -10,7 +10,7 @@ from farmd.config.module import ModuleConfig, ModuleMode
 from farmd.model.answers import ModuleData, ProblemData
 from farmd.modules.machine import ModuleState, Readiness
 
-NOT_IN_FORCE = "other nodes have another version of it"
+NOT_IN_FORCE = "other nodes have a different version of it"
 """Why a module waits if its VIPs or rules in this node's files are not in force."""
 
 
@@ -40,7 +40,7 @@ def _untried(module: ModuleData) -> Iterator[ProblemData]:
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             text = f"module {module['name']} has a new check {check['resource']} that has never passed: {check['text']}"
-            step = "Correct the check and run `farmctl apply`, or mend the cause. farmd acts on it once it has passed"
+            step = "Correct the check and run `farmctl apply`, or fix the cause. farmd acts on it once it has passed"
             yield _problem(module, "error", text, step, "look")
 
 
@@ -48,14 +48,14 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
     name, state = module["name"], f"{module['state']} ({module['readiness']})"
     checks = [check for check in module["checks"] if not check.get("untried")]
     if module["trouble"]:
-        step = f"Mend that, then run `farmctl module start {name}`; see `farmctl module why {name}`"
+        step = f"Fix that, then run `farmctl module start {name}`; see `farmctl module why {name}`"
         step = module.get("way_out") or step
         yield _problem(module, "error", f"module {name} {module['trouble']}", step, "start")
     elif module["waits_for"] == NOT_IN_FORCE:
         step = "Run `farmctl apply` on this server, or change it in the same way on the others"
         yield _problem(module, "warning", f"module {name} is not in force: {NOT_IN_FORCE}", step)
     elif module["waits_for"]:
-        mend = f"Mend that here, then it starts by itself; see `farmctl module output {name}`"
+        mend = f"Fix that here, then it starts by itself; see `farmctl module output {name}`"
         step = module.get("way_out") or (mend if module.get("fails") else "It starts by itself when that is over")
         yield _problem(module, "error", f"module {name} waits: {module['waits_for']}", step)
     elif module["mode"] == ModuleMode.MIRROR and not module["wanted"]:
@@ -70,10 +70,10 @@ def _of_module(module: ModuleData) -> Iterator[ProblemData]:
         step = f"See `farmctl module show {name}`"
         if (module["state"], module["readiness"]) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:
             log = f"`journalctl -fu {module['services'][0]}`"
-            step = f"Wait while it starts: {log} shows what it does, and a restart would begin that anew"
+            step = f"Wait while it starts: {log} shows what it does, and a restart would start that over"
         yield _problem(module, severity, text, step, "look")
     elif "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
-        step = f"Mend that, then run `farmctl drill {name} --standby`"
+        step = f"Fix that, then run `farmctl drill {name} --standby`"
         yield _problem(module, "warning", f"module {module['trial']['text']}", step)
     elif module["serving"] and (bad := next((c["text"] for c in checks if c["state"] == "down"), "")):
         text = f"module {name} has clients, but {bad}"

@@ -3,7 +3,7 @@
 
 Otherwise the sockets would stay: 1. A reset client connects to another node, from the same port. 2. This node gets the
 client's bucket back, or takes it over when the other node dies. 3. The old socket answers the client's segments, so the
-client waits for ever or is reset.
+client waits forever or is reset.
 """
 
 from __future__ import annotations

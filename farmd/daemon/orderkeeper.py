@@ -63,7 +63,7 @@ class OrderKeeper(Part):
         return not is_forgotten
 
     def _orders(self, view: View) -> Orders:
-        """What to save of `view`. The owner of a module that runs on one node is not saved, but chosen anew."""
+        """What to save of `view`. The owner of a module that runs on one node is not saved, but chosen again."""
         weights = (
             weights_table(self._config.weights[group.index]) if group.name in self._config.single else said
             for group, said in zip(self._config.groups, view.weights, strict=True)

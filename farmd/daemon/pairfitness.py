@@ -122,7 +122,7 @@ class PairFitness:
         except FarmError:
             return
         if missing := said.data["missing"]:
-            step = f"The module stays here. Mend that on {peer}, then hand it over again"
+            step = f"The module stays here. Fix that on {peer}, then hand it over again"
             raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
 
     async def _look(self, role: CopyRole) -> None:
@@ -146,7 +146,7 @@ class PairFitness:
         self.problem = ProblemData(severity=severity, text=text, next_step=step, module=name) if wrong else None
 
     def _not_here(self, lacking: list[str]) -> tuple[str, str]:
-        """What is wrong if links lead to data that this server did not get, and the steps that mend it."""
+        """What is wrong if links lead to data that this server did not get, and the steps that fix it."""
         wrong = f"has a link to {', '.join(lacking)}, which is not mirrored, and is missing or empty on this server"
         step = (
             f"If {self._peer} has those data, run `farmctl module swap {self._config.name}`, and do what `status` says "
@@ -158,7 +158,7 @@ class PairFitness:
         return self._config.pair.directories if self._config.pair else ()
 
     def _not_copied(self) -> tuple[str, str]:
-        """What is wrong while this server has data outside of the mirror, and the steps that mend it."""
+        """What is wrong while this server has data outside of the mirror, and the steps that fix it."""
         name, units = self._config.name, self._config.services
         start = f", then `{shlex.join(['systemctl', 'start', *units])}`" if units else ""
         options = " ".join(f"--directory {shlex.quote(one)}" for one in (*self._directories(), *self._held))

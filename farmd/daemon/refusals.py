@@ -20,7 +20,7 @@ from farmd.revisions.changelock import has_majority
 
 _UNHINDER = {
     Hindrance.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",
-    Hindrance.NOT_WELL: "The group's module is not well on {}: first mend what `farmctl status` shows there",
+    Hindrance.NOT_WELL: "The group's module is not healthy on {}: first fix what `farmctl status` shows there",
     Hindrance.UNATTENDED: "farmd does not run on {}: first run `systemctl start farmd` there",
     Hindrance.RECOVERING: "The service has just come back on {}: wait until `farmctl status` shows a share there",
 }
@@ -72,8 +72,8 @@ def refuse_dark_drain(
 def refuse_dark_zero(
     config: FarmConfig, report: EngineReport, target: Member, groups: Collection[int], undone: FarmConfig | None
 ) -> None:
-    """`refuse_dark_groups` and `refuse_dark_undo` for the weight 0 in `groups`."""
-    action = f"give {target.name} the weight 0"
+    """`refuse_dark_groups` and `refuse_dark_undo` for weight 0 in `groups`."""
+    action = f"give {target.name} weight 0"
     others = [group.name for group in config.groups if group.index not in groups]
     refuse_dark_groups(config, report, target.id, action, others, force="")
     if (view := report.view) is not None:
@@ -109,7 +109,7 @@ def refuse_dark_leave(config: FarmConfig, report: EngineReport, movable: Collect
 
 
 def refuse_dark_weights(now: FarmConfig, after: FarmConfig, view: View | None) -> None:
-    """Refuse the configuration `after` if the last nodes that serve a group get the weight 0, or are no nodes in it.
+    """Refuse the configuration `after` if the last nodes that serve a group get weight 0, or are not nodes in it.
 
     `view` is a view under the configuration `now`. Without one, nothing is refused.
     """
@@ -146,7 +146,7 @@ def refuse_busy_witness(now: FarmConfig, after: FarmConfig, there: Mapping[NodeI
 
 
 def _unserved(group: str) -> Refused:
-    cause = f"no node would serve group {group}, as the others are drained, away or have the weight 0"
+    cause = f"no node would serve group {group}, as the others are drained, away or have weight 0"
     return Refused("this change", cause, "See `farmctl status`, and first let another node serve")
 
 

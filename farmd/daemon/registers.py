@@ -34,7 +34,7 @@ PLACE = "place"
 """The file with `LISTEN=HOST:PORT` for the unit."""
 _NEXT_STEPS = {
     "start": f"See `journalctl -u {UNIT}`",
-    "copy": "Start the servers that are off, and see that all reach each other on TCP port 4808",
+    "copy": "Start the servers that are off, and make sure that they all reach each other on TCP port 4808",
 }
 _LOOK_S = 5.0
 _COPY_S = 5.0

@@ -39,6 +39,6 @@ async def carry_out(engine: EngineSupervisor, **order: Any) -> View | None:
         return None
     raise Refused(
         f"the order `{order['kind']}`",
-        "it did not take effect: somebody gave another order at the same moment, or the engine has started anew",
+        "it did not take effect: somebody gave another order at the same moment, or the engine has restarted",
         "See `farmctl status`, then give the order again if you still want it",
     )

@@ -49,7 +49,7 @@ class ServerBackend:
         await self._daemon.reload_edit()
         lost = [
             f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
-            f"`farmctl events` says why. If you mean that edit, copy it back and reload again; else delete it"
+            f"`farmctl events` says why. If you mean that edit, copy it back and reload again; otherwise delete it"
             for kept in self._daemon.edits_aside()
         ]
         valid = "farm.toml is valid; what nodes must agree on is in force when all of them have it"
@@ -122,4 +122,4 @@ class ServerBackend:
         if self._daemon.left:
             return Refused(self.name, "this server has left the farm", f"`farmctl ready {self.name}` brings it back")
         step = "Run this on a member; there `farmctl invite` prints the line that lets this server in"
-        return Refused(self.name, "this server is in no cluster", f"{step}. `farmctl init` begins a new cluster")
+        return Refused(self.name, "this server is not in a cluster", f"{step}. `farmctl init` begins a new cluster")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the farm which modules are not well on this node, so that other nodes serve their clients.
+"""Tells the farm which modules are not healthy on this node, so that other nodes serve their clients.
 
 That is the hindrance of the module's own group (`farmd.cluster.protocol.fitness`): other groups of the node are not
 touched, no connection is reset, and a node whose application comes and goes waits before it gets clients again.
@@ -49,7 +49,7 @@ class _Wish:
     serves: bool
     reason: str
     since_s: float | None = None
-    """Since when the module is well again (the event loop's clock). None if it is not well, or was from the start."""
+    """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
     is_ordered: bool = False
     """A person ordered this; nothing has failed."""
 
@@ -88,7 +88,7 @@ class ModuleShares:
             self._lowered = {name: Lowered(*known) for name, known in json.loads(self._path.read_text()).items()}
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
-        """Note whether this node shall have clients of `module`."""
+        """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 self._tell(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
@@ -96,7 +96,7 @@ class ModuleShares:
             self._wishes[module.name] = _Wish(module, serves, reason, since_s, is_ordered)
             self._news.set()
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
-            self._tell(module.name, "module.share", "is well", cause=reason, serves=True)
+            self._tell(module.name, "module.share", "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
 
     def wake(self) -> None:
@@ -160,7 +160,7 @@ class ModuleShares:
                     self._news.set()
 
     async def _weigh(self, group: int, wish: _Wish, report: EngineReport, now: int) -> None:
-        """Lower this node's weight while its application warms up, or to 0 where nobody shall have its clients.
+        """Lower this node's weight while its application warms up, or to 0 where nobody should have its clients.
 
         Only what farmd has lowered is raised again: a weight that a person has set meanwhile stays.
         """
@@ -236,7 +236,7 @@ def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
 
 
 def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:
-    """The weight of a node whose application has been well for `warm_s`. It rises in `_STEPS` equal steps."""
+    """The weight of a node whose application has been healthy for `warm_s`. It rises in `_STEPS` equal steps."""
     step = min(int(_STEPS * warm_s / slow_start_s) + 1, _STEPS)
     return max(configured * step // _STEPS, min(configured, 1))
 

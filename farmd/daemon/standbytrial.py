@@ -51,7 +51,7 @@ class StandbyTrial:
         return {**self._last, "running": self._running}
 
     def begin(self) -> None:
-        """Start a trial now. Raises FarmError if this node is no ready standby, a trial runs, or there is no script."""
+        """Start a trial. Raises FarmError if this node is not a ready standby, a trial runs, or there is no script."""
         name, config = f"module {self._keeper.config.name}", self._keeper.config
         if self._keeper.standing != _STANDBY:
             cause = f"it is {self._keeper.state} on this node, and only a standby can be tried on a clone"

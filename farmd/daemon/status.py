@@ -32,7 +32,7 @@ from farmd.model.view import NO_CONFIG, ConfigId
 SEND_ERRORS = "send-errors"
 """A key in `EngineReport.dropped`. Unlike the other keys, it counts datagrams that could not be sent."""
 _JUST_STARTED_S = 60
-"""For so long a node may hear nobody though all is well: a switch port can take 50 s before it forwards."""
+"""For this long a node may hear nobody though everything is fine: a switch port can take 50 s before it forwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +194,7 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         havers = ", ".join(names[node] for node, known in files.items() if view.config_id in known and node in names)
         yield ProblemData(
             severity="error",
-            text=f"{me.name} has another configuration than the one in force: it takes no new clients",
+            text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
             next_step=f"Copy farm.toml and the key file from {havers or 'a node that serves'}, run `farmctl reload`",
         )
         return
@@ -215,12 +215,12 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         if not older and report.deadline_ns <= report.at_ns:
             return  # All have the new files. They are in force, but this node has an old view.
         if local.is_undo_stuck:
-            # A witness is no member of the view. But if it leads the votes, it too must have the undo.
+            # A witness is not a member of the view. But if it leads the votes, it too must have the undo.
             yield _stuck_undo(config, report, older or [name for name in names.values() if name not in newer])
             return
         yield ProblemData(
             severity="warning",
-            text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have another one",
+            text=f"farm.toml or the hash key of {', '.join(newer)} is not in force: other nodes have a different one",
             next_step=_how_to_spread(config, report, "" if local.is_applied else newer[0], older),
         )
 
@@ -301,7 +301,7 @@ def _dark_groups(config: FarmConfig, report: EngineReport) -> Iterator[ProblemDa
         if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
             yield ProblemData(
                 severity="error",
-                text=f"no node takes new clients of group {group.name}: each is away, drained or has the weight 0",
+                text=f"no node takes new clients of group {group.name}: each is away, drained or has weight 0",
                 next_step="Run `farmctl ready NODE` or `farmctl weight NODE 100`",
             )
 
@@ -314,7 +314,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
-            return f"Mend what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
+            return f"Fix what keeps clients from reaching this node: only then can {listed(serving)} let it in", ""
         if _lacks_configuration(config, report):
             return f"Give this node the configuration that is in force: only then can {listed(serving)} let it in", ""
         longest_s = config.timing.hold_down_max_ns // 1_000_000_000
@@ -336,7 +336,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
         alone = f"If it hears all, it waits for the vote of a removed server: run `farmctl ready {me} --alone`"
         return f"{text}. {alone}{loss}", "alone"
     alone = f"Only if they are off for good, run `farmctl ready {me} --alone`: if they run, clients are served twice"
-    return f"Start {listed(away)}, or mend the network. {alone}{loss}", "alone"
+    return f"Start {listed(away)}, or fix the network. {alone}{loss}", "alone"
 
 
 def _member_problems(

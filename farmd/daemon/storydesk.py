@@ -119,7 +119,7 @@ class StoryDesk(Part):
         """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
         problems = []
         if self._unsent:
-            step = "Mend that, then run `farmctl story test`"
+            step = "Fix that, then run `farmctl story test`"
             problems.append(
                 ProblemData(
                     severity="warning", text=f"a message of [notify] was not sent: {self._unsent}", next_step=step
@@ -161,7 +161,7 @@ class StoryDesk(Part):
         for node, at_ms in starts.items():
             if at_ms > draft.began_ms - _BOOT_MS:
                 kind = "server.started" if at_ms > draft.began_ms else "server.young"
-                moments.append(Moment(node, at_ms, kind, "starts anew"))
+                moments.append(Moment(node, at_ms, kind, "restarts"))
         if draft.is_over:  # Drop later moments. Keep those of lost nodes that name no module, and our last catch-up.
             until_ms = draft.last_ms + QUIET_MS
             gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}

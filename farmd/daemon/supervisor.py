@@ -71,7 +71,7 @@ class EngineSupervisor:
             launcher,
             self._hear,
             self._tell_process,
-            "Try again in a second; if it stays so, see `journalctl -u farm-engine`",
+            "Try again in a second; if this persists, see `journalctl -u farm-engine`",
         )
         self._on_event = on_event
         self._tell = tell

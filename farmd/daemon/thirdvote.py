@@ -72,7 +72,7 @@ class VoteKeeper(Part):
         if not self._trouble:
             return PartStatus(data)
         text = f"no third vote: if the other server fails now, this one stops serving, too. {self._trouble}"
-        step = "Mend that, or choose another store with `farmctl third-vote`"
+        step = "Fix that, or choose another store with `farmctl third-vote`"
         return PartStatus(data, (ProblemData(severity="error", text=text, next_step=step, order="third-vote"),))
 
     async def run(self) -> None:

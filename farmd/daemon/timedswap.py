@@ -95,7 +95,7 @@ class TimedSwaps(Part):
             is_well = is_here or (await self._nodes.call(peer, "GET", module_path(module.name))).data["serving"]
         except FarmError as error:
             return error.cause
-        return "" if is_well else f"it is not well on {peer}"
+        return "" if is_well else f"it is not healthy on {peer}"
 
     async def _time(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
         """Ask until the other node answers. The longest time between two answers is the pause."""

@@ -147,7 +147,7 @@ class PackageUpgrade(Part):
         # Not `dpkg-deb --field`: it changes the owner of unpacked files to root, which farmd's service may not do.
         control = ["sh", "-c", 'dpkg-deb --ctrl-tarfile "$0" | tar -xO ./control', str(self._folder / _COMING)]
         if "Package: farmd" not in (await command.run(control, "Upgrade this server by hand")).output.splitlines():
-            raise Refused("the file", "it is no package of farmd", "Name the one that `make deb` has written")
+            raise Refused("the file", "it is not a farmd package", "Name the one that `make deb` has written")
         if not (systemd.present() and await asyncio.to_thread(_SCRIPT.exists)):
             raise Refused("this server", "farmd was not installed from its package here", "Upgrade it by hand")
 

@@ -42,7 +42,7 @@ def voter_change(config: FarmConfig, report: EngineReport) -> ProblemData | None
         # Only that server knows why: its disk may be full, but its farmd may also be slow to start.
         names = _names(config, report.voters.late)
         text += f", because the new list has not been written on {names}"
-        step = f"Mend what `farmctl status` and `farmctl events` say on {names}. Switch no server off until then"
+        step = f"Fix what `farmctl status` and `farmctl events` say on {names}. Switch no server off until then"
     elif 2 * len(away) >= len(config.voters):
         return ProblemData(severity="warning", text=text, next_step=f"Bring {_names(config, away)} back")
     else:
@@ -81,7 +81,7 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Probl
 def too_few_votes(config: FarmConfig) -> ProblemData | None:
     """A warning if farm.toml lets the failure of one voter stop the other servers.
 
-    Two voters are no majority without each other. A store can be the third vote only in a farm of two servers.
+    Two voters are not a majority without each other. A store can be the third vote only in a farm of two servers.
     """
     if len(config.members) == 1 or len(config.voters) > 2 or config.profile is Profile.AVAILABLE:
         return None

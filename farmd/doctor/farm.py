@@ -144,7 +144,7 @@ def peer(facts: PeerFacts) -> Finding:
 
 
 def silent_daemon(error: FarmError, *, has_run: bool) -> Finding:
-    """farmd is needed here, and asking it ended with `error`. Before its first start that is no failure."""
+    """farmd is needed here, and asking it ended with `error`. Before its first start that is not a failure."""
     if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
     if not has_run:

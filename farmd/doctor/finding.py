@@ -9,7 +9,7 @@ from enum import StrEnum
 
 from farmd.base.errors import FarmError
 
-AS_ROOT = "Run `farmctl doctor` as root. If you did, mend that error first"
+AS_ROOT = "Run `farmctl doctor` as root. If you did, fix that error first"
 """The next step after a file that is there could not be read."""
 
 
@@ -20,7 +20,7 @@ class Level(StrEnum):
     WARN = "warn"
     """Works, but worse than it could, or only under a condition that the text names."""
     FAIL = "fail"
-    """The farm does not work, or is not safe, until this is mended."""
+    """The farm does not work, or is not safe, until this is fixed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Finding:
 
 
 def ok(check: str, text: str) -> Finding:
-    """All is well."""
+    """Everything is fine."""
     return Finding(check, Level.OK, text)
 
 
@@ -45,7 +45,7 @@ def warn(check: str, text: str, fix: str) -> Finding:
 
 
 def fail(check: str, text: str, fix: str) -> Finding:
-    """Has to be mended."""
+    """Has to be fixed."""
     return Finding(check, Level.FAIL, text, fix)
 
 

@@ -111,7 +111,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Fin
         return warn(
             "attach-mode",
             f"{facts.name}: generic ({driver} refused native XDP), so each packet costs more",
-            "Run `dmesg`: the driver says why (often MTU, LRO or too few queues). Mend that and restart farmd",
+            "Run `dmesg`: the driver says why (often MTU, LRO or too few queues). Fix that and restart farmd",
         )
     if facts.interface.driver in NATIVE_DRIVERS:
         return ok("attach-mode", f"{facts.name}: native can be expected ({driver})")
@@ -180,7 +180,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
         "rx-vlan-offload",
         f"{facts.name}: the NIC removes VLAN tags, so the filter's ARP answers"
         f"{' and packets for other nodes' if directed else ''} leave without one",
-        f"If clients reach the VIP through a tagged VLAN, run `ethtool -K {facts.name} rxvlan off`; else do nothing",
+        f"If clients reach the VIP through a tagged VLAN, run `ethtool -K {facts.name} rxvlan off`; if not, do nothing",
     )
 
 

@@ -52,7 +52,7 @@ class Filter:
         self.generations = Generations(*(loaded.maps[f"farm_{name}"] for name in ("active", "tables", "guard")))
         self._cpus = int(lib.libbpf_num_possible_cpus())
         self.fresh_maps = fresh_maps
-        """Planes, lease and counters began anew with this start: a running engine has to open the new maps."""
+        """Planes, lease and counters were reset with this start: a running engine has to open the new maps."""
         self.attachments: tuple[Attachment, ...] = ()
 
     @classmethod
@@ -70,7 +70,7 @@ class Filter:
         `in_force`: by which configuration an engine serves now, if one does: only the engine may change that.
 
         Whatever an earlier run pinned in `config.pin_dir` is used again: maps keep planes, lease and counters, and
-        links get the new program without a gap. If the maps have another layout now, and an engine serves, its
+        links get the new program without a gap. If the maps have a different layout now, and an engine serves, its
         filter goes on until the next engine puts this one in place (`farmd.filter.waiting`).
 
         `interfaces` are facts of this namespace; those that `config` does not name are ignored; if it names none, all
@@ -278,7 +278,7 @@ def _pinned_maps(pin_dir: Path, path: Path) -> tuple[dict[str, Map], str]:
             why = f"began with fresh maps: {name} was not pinned"
             break
         if found[name].shape() != shape:
-            why = f"began with fresh maps: {name} has another layout now"
+            why = f"began with fresh maps: {name} has a different layout now"
             break
     else:
         abi = _ACTIVE.unpack(found["farm_active"].read(0, _ACTIVE.size))[1]

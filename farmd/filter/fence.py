@@ -57,7 +57,7 @@ def take_away(ifindex: int) -> None:
 
 
 def marked(pin_dir: Path) -> set[int]:
-    """The interfaces that shall have the fence and no XDP filter."""
+    """The interfaces that should have the fence and no XDP filter."""
     return {int(mark.name.removeprefix(_MARK)) for mark in pin_dir.iterdir() if mark.name.startswith(_MARK)}
 
 

@@ -297,7 +297,7 @@ def _open(path: Path) -> Any:
     lib.farm_log_start()
     handle = lib.bpf_object__open_mem(ffi.from_buffer(image), len(image), ffi.NULL)
     if handle == ffi.NULL:
-        raise kernel_error(str(path), ffi.errno, "this is no compiled filter", advice)
+        raise kernel_error(str(path), ffi.errno, "this is not a compiled filter", advice)
     return handle
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shows what the attached filter does with single frames, even drops in a driver: the filter itself reports them.
 
-While nobody looks this costs the filter one load of a variable. A trace sets until when the filter shall tell, and
+While nobody looks this costs the filter one load of a variable. A trace sets until when the filter should tell, and
 renews that. So the filter stops by itself if the trace is killed.
 """
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A new filter that waits to replace a filter whose maps have another layout.
+"""A new filter that waits to replace a filter whose maps have a different layout.
 
 The new filter needs maps of its own, in which no bucket is open yet. So the daemon pins it beside the old filter, which
 goes on. The next engine writes planes and lease into the new filter, and then puts it in place.
@@ -24,7 +24,7 @@ def folder(pin_dir: Path) -> Path:
 
 
 def newest(pin_dir: Path) -> Path:
-    """Where the filter is pinned that an engine shall write to from now on."""
+    """Where the filter is pinned that an engine should write to from now on."""
     return folder(pin_dir) if folder(pin_dir).is_dir() else pin_dir
 
 

@@ -30,7 +30,7 @@ from farmd.model.rules import Address
 _MEND_S = 0.5
 """A new IPv6 address gets its local route a moment later."""
 _BELIEVE_S = 5.0
-"""A network manager that sets an interface up anew has put its routes back by then."""
+"""A network manager that sets an interface up again has put its routes back by then."""
 _RENEWED_S = 300.0
 """An advertised route counts when it has outlasted its first lifetime by this much: a router keeps renewing it."""
 _FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
@@ -56,7 +56,7 @@ class AnswerFault:
 
 
 class AnswerWatch:
-    """Mends what it can, and keeps the rest in `faults`."""
+    """Repairs what it can, and keeps the rest in `faults`."""
 
     def __init__(self, run_dir: Path, tell: Callable[[str], None]) -> None:
         """Goes on with what the last farmd has noted in `run_dir`. `tell` gets a sentence if that cannot be read."""
@@ -85,7 +85,7 @@ class AnswerWatch:
             )
 
     def look(self, config: FarmConfig, now_s: float) -> list[str]:
-        """Look at this network namespace; returns what was mended. Raises KernelError."""
+        """Look at this network namespace; returns what was repaired. Raises KernelError."""
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
                 found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
@@ -142,7 +142,7 @@ class AnswerWatch:
             if (inward := way(vip)) is not KernelWay.LOCAL:
                 text = f"the kernel has no local route for VIP {vip}, so its clients get no answer from this node"
                 step = "See `ip rule` and `ip route show table local`"
-                if inward is KernelWay.OTHER:  # A fault of its own, so farmd mends again when the blackhole has gone.
+                if inward is KernelWay.OTHER:  # A fault of its own, so farmd repairs again when the blackhole has gone.
                     step += ", and remove what drops packets for the VIP"
                 yield AnswerFault(text, step, is_sure=config.filters, unrouted=vip)
                 continue

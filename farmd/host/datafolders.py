@@ -43,7 +43,7 @@ from farmd.host.cgroups import group_of, mount, processes_in
 
 _CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/agent")
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
-"""Files below these folders are made anew, or are the same on each server."""
+"""Files below these folders are recreated, or are the same on each server."""
 _NETWORK = ("ceph", "cifs", "fuse.glusterfs", "gfs2", "nfs", "nfs4", "ocfs2", "smb3")
 _SHARED = ("/", "/home", "/mnt", "/opt", "/srv", "/var", "/var/lib", "/var/log")
 """Folders that belong to no single service."""

@@ -97,7 +97,7 @@ def _led(rule: Rule) -> _RoutingRule:
 
 
 def _reset(vip: str, first: str, last: str) -> None:
-    """Reset this server's own connections to these ports; a client that waits for an answer would wait for ever."""
+    """Reset this server's own connections to these ports; a client that waits for an answer would wait forever."""
     to = f"[{vip}]" if ":" in vip else vip
     ports = ["dport", ">=", f":{first}", "dport", "<=", f":{last}"]
     subprocess.run(["ss", "-HKtn", "dst", to, *ports], capture_output=True, check=False)

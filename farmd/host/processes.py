@@ -14,7 +14,7 @@ from typing import NamedTuple
 _FRESH_S = 0.1
 """Checks that run within this time share one reading of /proc."""
 _AGAIN_S = 5.0
-"""`any_end` never returns if it got no descriptor, so `end_of` calls it anew after this time."""
+"""`any_end` never returns if it got no descriptor, so `end_of` calls it again after this time."""
 _PF_EXITING = 0x4
 
 

@@ -114,7 +114,7 @@ def retire(config: FarmConfig) -> None:
 
 
 def renew(config: FarmConfig, vip: Address) -> list[str]:
-    """Put a VIP on lo anew if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
+    """Put a VIP on lo again if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
 
     def anew(route: Any) -> list[str]:
         lo = route.link_lookup(ifname="lo")[0]

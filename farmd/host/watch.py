@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Looks whether another program has changed this host's interfaces or the VIPs on lo.
 
-NetworkManager and networkd remove addresses that they do not know, netplan makes interfaces anew, a bond gets another
-MAC address, a script sets all of sysctl anew. A look is cheap enough for every second.
+NetworkManager and networkd remove addresses that they do not know, netplan recreates interfaces, a bond gets another
+MAC address, a script sets all of sysctl again. A look is cheap enough for every second.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ def make_server(authority_pem: str, authority_key_pem: str, name: str, address: 
 def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
     """Whether `theirs` took the place of `ours`, perhaps with others between them, each signed by the one before.
 
-    ValueError if one of them is no certificate.
+    ValueError if one of them is not a certificate.
     """
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature
@@ -90,7 +90,7 @@ def _succession(authority: Certificate) -> list[tuple[bytes, bytes]]:
     try:
         return [(base64.b64decode(heir), base64.b64decode(signature)) for heir, signature in json.loads(found.value)]
     except TypeError as error:
-        raise ValueError("the succession is no list of pairs") from error
+        raise ValueError("the succession is not a list of pairs") from error
 
 
 def days_left(certificate_pem: str) -> float:
@@ -101,7 +101,7 @@ def days_left(certificate_pem: str) -> float:
 
 
 def belong_together(chain_pem: str, key_pem: str) -> bool:
-    """Whether the key is that of the first certificate. ValueError if one of the texts is no PEM of its kind."""
+    """Whether the key is that of the first certificate. ValueError if one of the texts is not the right kind of PEM."""
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import load_pem_private_key

@@ -44,11 +44,11 @@ _OF_ONE_CLUSTER = (
 
 
 def check_new(folder: Path) -> None:
-    """Raises unless we are root and this server is in no cluster yet."""
+    """Raises unless we are root and this server is not in a cluster yet."""
     if os.geteuid() != 0:
         raise NotPermitted("this server", "only root may put it into a cluster", "Run the same command with sudo")
     if (folder / FARM_TOML).exists():
-        anew = f"To begin anew: `farmctl leave`, then move {folder / FARM_TOML} away"
+        anew = f"To start over: `farmctl leave`, then move {folder / FARM_TOML} away"
         step = f"See `farmctl status`; `farmctl invite` lets the next server in. {anew}"
         raise Refused("this server", f"it has a cluster already: {folder / FARM_TOML} exists", step)
 
@@ -62,7 +62,9 @@ def check_free(vip: Address, own: Address) -> None:
     (link,) = interfaces.facts([own])
     if macs := claims.claims([vip], link, own if own.version == 6 else None)[vip]:
         cause = f"a host answers for it already, with MAC address {', '.join(sorted(mac.hex(':') for mac in macs))}"
-        step = "If it is a cluster's: `farmctl invite` there prints the line for this server. Else give a free address"
+        step = (
+            "If it is a cluster's: `farmctl invite` there prints the line for this server. If not, use a free address"
+        )
         raise Refused(f"VIP {vip}", cause, step)
 
 

@@ -2,7 +2,7 @@
 """Does the network bring a server the frames that the cluster's delivery needs? Asked before clients depend on it.
 
 With `flood` clients send to a MAC address that no server has; with `directed` servers send under an address that is not
-theirs. Many hypervisors forbid the one or the other, and clients would wait for ever.
+theirs. Many hypervisors forbid the one or the other, and clients would wait forever.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class Farm:
         return self.wait(f"{', '.join(sorted(nodes))} serve and nobody else does", formed, seconds=seconds)
 
     def wait(self, what: str, condition: Callable[[], bool], *, seconds: float = 30) -> float:
-        """Wait until `condition` holds; an API that does not answer yet is no answer.
+        """Wait until `condition` holds; an API that does not answer yet is not an answer.
 
         Returns the seconds it took. Raises TimedOut, which says what the wait was for.
         """

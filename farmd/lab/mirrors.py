@@ -19,5 +19,5 @@ def forget_mirrors(lab: Path) -> None:
         command = [sys.executable, "-P", "-m", "farmd.mirror.datapath.removal", str(file.parent)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
-            step = "Mend that, then run `farmctl lab down` again"
+            step = "Fix that, then run `farmctl lab down` again"
             raise FarmError(f"lab {lab.name}", f"it is not removed: {done.stderr.strip()}", step)

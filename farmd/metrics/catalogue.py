@@ -108,7 +108,7 @@ _SPECS = (
     Spec("farm_module_standby", MetricType.GAUGE, ("module",), "1 while this node is the standby of a module."),
     Spec("farm_module_restarts", MetricType.GAUGE, ("module",), "Restarts because of failures that still count."),
     Spec("farm_trial_passed", MetricType.GAUGE, ("module",), "1 if a module last started on a clone of its copy here."),
-    Spec("farm_check_up", MetricType.GAUGE, ("module", "resource"), "1 while a check says that all is well."),
+    Spec("farm_check_up", MetricType.GAUGE, ("module", "resource"), "1 while a check says that everything is fine."),
     # What happened, counted on this node; goes on over restarts of farmd.
     Spec("farm_views_started_total", MetricType.COUNTER, (), "Views that started on this node."),
     Spec("farm_membership_changes_total", MetricType.COUNTER, ("reason",), "What new views changed, by reason."),

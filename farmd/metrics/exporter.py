@@ -49,7 +49,7 @@ def registry_of(client: Client, facts: ExporterFacts, state_dir: Path | None) ->
 
 
 class FarmCollector:
-    """Reads everything anew on each scrape. Scrapes at the same time wait for each other."""
+    """Reads everything again on each scrape. Scrapes at the same time wait for each other."""
 
     def __init__(self, client: Client, facts: ExporterFacts, memory: Memory) -> None:
         self._client = client

@@ -9,7 +9,7 @@ from farmd.metrics.exporter import facts_of, registry_of
 from farmd.metrics.server import MetricsServer
 
 _PATIENCE_S = 2.0
-"""A scrape that falls into a reload holds this daemon up for so long."""
+"""A scrape that falls into a reload holds this daemon up for this long."""
 
 
 async def serve(config: FarmConfig) -> MetricsServer | None:

@@ -160,7 +160,7 @@ class ModuleData(TypedDict):
     wanted: bool
     """Whether it should run here."""
     serving: bool
-    """Whether this node has clients of it: the application is well, and the node may serve."""
+    """Whether this node has clients of it: the application is healthy, and the node may serve."""
     waits_for: str
     way_out: NotRequired[str]
     """What people can do about `waits_for`; empty if it starts by itself."""
@@ -282,7 +282,7 @@ class TimedSwapData(TypedDict):
     """kind TimedSwap: the answering node has handed a module over in a drill, and was its client meanwhile."""
 
     asked: str
-    """The target of the check with which it asks. Empty: it only sees where the module is well."""
+    """The target of the check with which it asks. Empty: it only sees where the module is healthy."""
     running: bool
     pause_ms: int
     """The longest time between two answers."""

@@ -212,7 +212,7 @@ def weights_table(weights: Mapping[NodeId, int]) -> bytes:
 def _idle(
     members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, hindered: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """The nodes that shall own nothing in a group. Drained nodes serve if all others are away or hindered.
+    """The nodes that should own nothing in a group. Drained nodes serve if all others are away or hindered.
 
     If only one node has a weight, a drain takes no clients away: the application itself must move to another node.
     """

@@ -18,6 +18,6 @@ class ReadyWishes:
     other: str = ""
     """Mode `mirror`: the node with the other copy."""
     directories: tuple[str, ...] = ()
-    """Mode `mirror`: what both nodes shall have."""
+    """Mode `mirror`: what both nodes should have."""
     image: str = ""
     """Mode `mirror`: the size of an image for the first directory, such as `20G`."""

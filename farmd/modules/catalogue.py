@@ -156,7 +156,7 @@ async def plan(name: str, wanted: ReadyWishes, me: str, taken: Mapping[str, int]
         raise BadRequest("--image", f"{name} copies no data to another server", "Leave --image out")
     if wanted.other and not is_mirror:
         command = f"farmctl module add mirror --service {wanted.service or 'UNIT'} --with {wanted.other}"
-        step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; else leave --with out"
+        step = f"To have its data on two servers, run `{command} --vip {wanted.vip}`; otherwise leave --with out"
         raise BadRequest("--with", f"{name} copies no data to another server", step)
     if not wanted.service and not entry.units:
         raise BadRequest("--service", f"{name} needs the name of a systemd unit", "Add --service UNIT")

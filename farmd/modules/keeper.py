@@ -42,7 +42,7 @@ from farmd.modules.scripts import ScriptRunner
 from farmd.modules.untried import UntriedChecks
 
 _REST_S = 0.15
-"""The pause before an order stops an application that is well.
+"""The pause before an order stops an application that is healthy.
 
 The stop resets the connections that the application has not accepted yet. During the pause, other nodes take the new
 clients, and the application accepts the last of its own.
@@ -65,7 +65,7 @@ class ModuleKeeper:
         self.hand_over: Callable[[], bool] = lambda: False
         """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
         self.has_begun = False
-        """`begin` has ended: the keeper knows whether the application runs, and whether it shall run."""
+        """`begin` has ended: the keeper knows whether the application runs, and whether it should run."""
         self.obstacle = ""
         """What keeps farmd from looking after the module."""
         self._far: Mapping[str, ResourceState] = {}
@@ -89,7 +89,7 @@ class ModuleKeeper:
         self._started = False
         """We have started the application; else it has been running since before farmd started."""
         self._cause = ""
-        """What was wrong last, until the application is well again."""
+        """What was wrong last, until the application is healthy again."""
         self._abandoning: asyncio.Task[None] | None = None
         self._was_killed = False
         """`allow` has killed the application, and not allowed it since. A second kill would hit its stop scripts."""
@@ -160,7 +160,7 @@ class ModuleKeeper:
                     self._outside.tell("module.failed", self.machine.trouble, end.trouble)
                     return False
         before = self._file.now
-        if before.configured and before.trouble:  # The new version may mend it: begin as if it had just been added.
+        if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
             before = replace(before, wanted=None, trouble="")
             self.machine.trouble = ""
         self._file.write(replace(before, configured=digest))
@@ -326,7 +326,7 @@ class ModuleKeeper:
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.tell("module.failed", f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
-            self.hand_over()  # This node retries for ever after a lack, so the other node would never get its turn.
+            self.hand_over()  # This node retries forever after a lack, so the other node would never get its turn.
         self._started = True
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
@@ -351,7 +351,7 @@ class ModuleKeeper:
         elif not good:
             wanted, reason = False, bad
         else:
-            wanted, reason = True, "the application is well"
+            wanted, reason = True, "the application is healthy"
             self._cause = ""
             self.machine.well()
         if wanted is not self.serving:

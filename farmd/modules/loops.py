@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Counts what a module did because of failures, so that it does not restart for ever. Pure."""
+"""Counts what a module did because of failures, so that it does not restart forever. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class LoopCounter:
     interval_s: float
     _at: list[float] = field(default_factory=list)
     in_a_row: int = 0
-    """How many actions were counted since the application was last well."""
+    """How many actions were counted since the application was last healthy."""
 
     def count(self, now_s: float) -> int:
         """How many actions of the last interval are counted."""
@@ -32,7 +32,7 @@ class LoopCounter:
         return True
 
     def mended(self) -> None:
-        """The application is well again: from now on, all actions against that fault count as one."""
+        """The application is healthy again: from now on, all actions against that fault count as one."""
         if self.in_a_row:
             del self._at[-self.in_a_row : -1]
         self.in_a_row = 0

@@ -119,7 +119,7 @@ TRANSITIONS: tuple[Transition, ...] = (
 
 _TABLE = {(row.source, row.target, row.action): row for row in TRANSITIONS}
 MOST_REST_S = 60.0
-"""The longest pause before an application that fails again and again is started anew."""
+"""The longest pause before an application that fails again and again is restarted."""
 _FOR_GOOD = "stopped for good"
 RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 """States in which the application runs."""
@@ -170,7 +170,7 @@ class ModuleMachine:
         self.trouble = ""
         """Why the module stopped by itself and stays so; "" if it did not."""
         self.left_ill = False
-        """Its application is not well, and restarts did not help, so that it is left running as it is."""
+        """Its application is not healthy, and restarts did not help, so that it is left running as it is."""
         self.allowed = mode is not ModuleMode.MIRROR
         """Whether the application may run on this node: of a mirror's two nodes only on the primary."""
         self.others_can = True
@@ -179,7 +179,7 @@ class ModuleMachine:
         self.rests_for = ""
         """Why the application starts only after a pause; "" if there is no pause."""
         self._in_vain = 0
-        """How often the application has failed since it was last well."""
+        """How often the application has failed since it was last healthy."""
         self._due = ModuleAction.NONE
 
     @property
@@ -208,12 +208,12 @@ class ModuleMachine:
         return 1 if self.others_can else max(self._in_vain, 1)
 
     def adopt(self, *, wanted: bool = True) -> None:
-        """The application runs already: farmd was restarted, the application was not. `wanted`: it shall go on."""
+        """The application runs already: farmd was restarted, the application was not. `wanted`: it should go on."""
         self.state, self.readiness, self.wanted = self._running_state, Readiness.READY, wanted
         self.allowed = True
 
     def allow(self, allowed: bool, *, at_once: bool = False) -> list[ModuleCommand]:
-        """The application may run on this node, or must not. That is no failure and is not counted as one.
+        """The application may run on this node, or must not. That is not a failure and is not counted as one.
 
         `at_once`: the application is killed, mostly because its files are gone. It may have failed for that reason,
         so the count of its failures is reset.
@@ -268,7 +268,7 @@ class ModuleMachine:
     def fail(
         self, action: ModuleAction, cause: str, now_s: float, *, may_stay_ill: bool = False, starts: bool = False
     ) -> list[ModuleCommand]:
-        """Something is wrong, and `action` shall mend it. After too many actions the module is stopped instead.
+        """Something is wrong, and `action` should fix it. After too many actions the module is stopped instead.
 
         The module is not stopped for that while `others_can` is False.
 

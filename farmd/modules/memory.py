@@ -33,7 +33,7 @@ class ModuleMemory:
     boot: str = ""
     """The boot of the server in which this was written."""
     wanted: bool | None = None
-    """None: nobody has said yet whether the module shall run."""
+    """None: nobody has said yet whether the module should run."""
     settled: bool = False
     """The application runs and no script does: it can be taken over as it is."""
     rests: bool = False

@@ -28,7 +28,7 @@ COMMANDS = Path(__file__).parent / "commands"
 _KEPT_LOGS = 60
 _MOST_OUTPUT_BYTES = 64 * 1024
 _MOST_LOG_BYTES = 2 << 20
-"""An application that a script has started goes on writing to its log; beyond this the log begins anew."""
+"""An application that a script has started goes on writing to its log; beyond this the log starts over."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ OTHER_PATIENCE_S = 5.0
 SILENT_PATIENCE_S = 10.0
 """The wait before a promotion if the other node is in the view with a silent copy, or if the module is stopped here."""
 FENCED_S = 1.5
-"""A primary that has been out of the view, or has not wanted the module, for so long is asked to hand over."""
+"""A primary that has been out of the view, or has not wanted the module, for this long is asked to hand over."""
 UNFENCED_S = 1.0
 """Behind a balancer, clients' requests still reach a primary without a lease. After so long its application ends:
 sooner than the other node can have clients, and later than a view needs to start."""
@@ -89,7 +89,7 @@ class PairSeen:
     """This node is in the started view, and its lease runs."""
     peer_in_view: bool
     wanted: bool
-    """The module shall run on this node: nobody stopped it here, and it did not fail too often."""
+    """The module should run on this node: nobody stopped it here, and it did not fail too often."""
     runs: bool
     """The application runs here, or is being started or stopped here."""
     drained: bool = False
@@ -271,7 +271,7 @@ class TakeoverMachine:
         if not (seen.drained or seen.copy.is_full or not seen.wanted) or not seen.peer_in_view:
             self._went = False
         if seen.wanted and seen.copy.peer_cannot_serve:
-            self._went = False  # The mirror has refused the swap. A drain goes on when the peer is mended.
+            self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
@@ -295,7 +295,7 @@ class TakeoverMachine:
         return [AllowApplication(False, at_once=True)]
 
     def _why_to_leave(self, seen: PairSeen) -> str:
-        """Why the module shall go to the other node; "" if there is no reason, or if that node cannot take it."""
+        """Why the module should go to the other node; "" if there is no reason, or if that node cannot take it."""
         if not (self._by_itself and can_hand_over(seen)):
             return ""
         if seen.drained:

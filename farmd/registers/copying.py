@@ -30,7 +30,7 @@ class CopyRegisters:
         self._changes: dict[str, Change] = {}
 
     def restart(self) -> None:
-        """Begin anew with what is not done yet."""
+        """Begin again with what is not done yet."""
         self._seen = {}
         for change in self._left():
             change.restart()

@@ -9,7 +9,7 @@ off, and two of three are a majority:
     accept    write "n1" under 7              voters 1, 2: it is on disk.   Done: the register holds "n1"
 
 Say node 2 tries the same at that moment, with the higher ballot 8. A voter that promises 8 before it has accepted "n1"
-refuses node 1, and node 1 must begin anew. A voter that has accepted "n1" first tells node 2 so. Node 2 must then
+refuses node 1, and node 1 must start over. A voter that has accepted "n1" first tells node 2 so. Node 2 must then
 finish writing "n1" instead of its own value, and learns that it came too late.
 
 **Property.** The changes of a register are linearizable: to its callers the register behaves like a single value on one
@@ -57,7 +57,7 @@ class Change:
     """One compare-and-swap. With `expected` None it only reads, and makes sure that a quorum has the value read.
 
     Send `asks` to all voters and give their answers to `take_answer`, until `done`. If that takes too long, call
-    `restart`, after a random delay: otherwise two callers that want the same register outbid each other for ever. A
+    `restart`, after a random delay: otherwise two callers that want the same register outbid each other forever. A
     change that the caller has given up may still take effect.
     """
 
@@ -84,7 +84,7 @@ class Change:
         self.restart()
 
     def restart(self) -> None:
-        """Begin anew with the first round. The next ballot is higher than any that a voter has reported."""
+        """Begin again with the first round. The next ballot is higher than any that a voter has reported."""
         self.ask = VoterAsk(self._name)
         self._answers: dict[NodeId, VoterAnswer] = {}
         """The voters' answers to `self.ask`."""
@@ -148,7 +148,7 @@ class Change:
         self._next_round(VoterAsk(self._name, roll, Ballot(self._highest + 1, NodeId(0), BootId(self._random_bits()))))
 
     def _after_promises(self, roll: Roll, granted: Answers) -> None:
-        """Once enough voters have promised, choose the value that they shall accept (rule 2)."""
+        """Once enough voters have promised, choose the value that they should accept (rule 2)."""
         if majority_remembers(roll, granted):
             held = max((answer.cell for answer in granted.values()), key=lambda cell: cell.accepted).value
         elif granted.keys() >= roll.voters:  # Rule 5: too few voters remember the register's old value.

@@ -85,7 +85,7 @@ class RegisterServer:
         except FarmError as error:
             return number, error
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OSError) as error:
-            return number, FarmError("the register", reason_and_file(error), "Mend that, then try again")
+            return number, FarmError("the register", reason_and_file(error), "Fix that, then try again")
 
     def _check_caller(self, tls: ssl.SSLObject, ask: VoterAsk) -> None:
         """Raise PeerError or ValueError unless the caller is a node, and a new value names that node as its holder.

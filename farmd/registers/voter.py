@@ -24,7 +24,7 @@ class Cell:
 class VoterAsk:
     """A question to a voter. Without a `roll`, the voter only tells what its disk has.
 
-    With a `roll`, the voter shall promise `ballot`. If there is also a `value`, it shall accept that under `ballot`.
+    With a `roll`, the voter should promise `ballot`. If there is also a `value`, it should accept that under `ballot`.
     """
 
     name: str

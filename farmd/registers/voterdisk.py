@@ -33,7 +33,7 @@ ALONE = Roll(NO_BALLOT, (frozenset({NodeId(1)}),))
 class VoterDisk:
     """Answers one question at a time.
 
-    It reads the disk anew for each question, because the server may have joined another cluster meanwhile.
+    It reads the disk again for each question, because the server may have joined another cluster meanwhile.
     """
 
     def __init__(self, folder: Path, roll: Roll | None = None) -> None:
@@ -101,5 +101,5 @@ def _read(path: Path) -> Cell:
     roll = path.parents[2] / ROLL
     step = f"Delete it and {roll}, and restart farmd: this server then votes as one with a new disk"
     if not roll.exists():  # A mirror's own witness.
-        step = "Delete it: the mirror's primary writes it anew"
+        step = "Delete it: the mirror's primary writes it again"
     raise ValueError(f"{path} is damaged. {step}")

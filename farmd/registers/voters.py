@@ -27,7 +27,7 @@ from farmd.registers.voterjson import ask_data, read_answer
 Places = Mapping[NodeId, tuple[str, int]]
 """Host and port of each voter."""
 _ROUND_S = 0.7
-"""If no answer comes for this many seconds, the caller begins its attempt anew."""
+"""If no answer comes for this many seconds, the caller begins its attempt again."""
 _WRITE_S = 2.0
 """Replaces `_ROUND_S` while voters write and none has refused: a new attempt would make a slow disk write again."""
 _SWAP_S = 5.0
@@ -56,7 +56,7 @@ class VoterConnections:
                     await self._round(caller)
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
-            step = "Start the servers that are off, and see that these TCP ports are open between all servers"
+            step = "Start the servers that are off, and make sure that these TCP ports are open between all servers"
             if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
                 step += ". If most are lost for good, have this one go on: `farmctl ready NODE --alone`"
             raise PeerError("the register", f"no majority answers ({why})", step) from None
@@ -90,7 +90,7 @@ class VoterConnections:
                     patience_s = patience_s if answer.granted else _ROUND_S
             if caller.done or list(caller.asks()) != asks:
                 return
-        await asyncio.sleep(random.uniform(0.01, 0.1))  # else two callers could outbid each other for ever
+        await asyncio.sleep(random.uniform(0.01, 0.1))  # else two callers could outbid each other forever
         caller.restart()
 
 
@@ -153,7 +153,7 @@ class _VoterConnection:
         return answer
 
     async def close(self) -> None:
-        """Hang up; the next question connects anew."""
+        """Hang up; the next question reconnects."""
         if (writer := self._hang_up()) is not None:
             with suppress(OSError):
                 await writer.wait_closed()

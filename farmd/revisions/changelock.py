@@ -42,7 +42,7 @@ class ChangeLock:
         if newest.rank > based_on:
             raise overtaken(newest)
         if self.rank != wanted.rank and ((self.rank and now_ns < self.until_ns) or wanted.made_at <= self.latest):
-            step = "See that change in a moment with `farmctl history`, then apply your change"
+            step = "Look at that change in a moment with `farmctl history`, then apply your change"
             raise Refused("the configuration", "somebody else is changing it right now", step)
         self.rank, self.until_ns, self.latest = wanted.rank, now_ns + LOCK_NS, wanted.made_at
 
@@ -59,7 +59,9 @@ class ChangeLock:
 def overtaken(newest: Revision) -> Refused:
     """For a change that is based on an old revision."""
     cause = f"{newest.made_by} has changed it meanwhile (revision {newest.number}: {newest.why})"
-    return Refused("the configuration", cause, "See that change with `farmctl history`; then apply your change again")
+    return Refused(
+        "the configuration", cause, "Look at that change with `farmctl history`; then apply your change again"
+    )
 
 
 def check_confirmed(newest: Revision) -> None:
@@ -94,5 +96,5 @@ def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: 
         return
     here = len(voters & set(took))
     cause = f"only {here} of {len(voters)} voters have revision {new.number}: {'; '.join(failures)}"
-    step = "Mend that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again"
+    step = "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again"
     raise PeerError("the configuration", cause, step)

@@ -109,7 +109,7 @@ def _lines(name: str, old: str, new: str) -> Iterator[str]:
 
 
 def _text(file: StoredFile | None) -> str | None:
-    """None if it is no text."""
+    """None if it is not text."""
     try:
         return "" if file is None else file.data.decode()
     except UnicodeDecodeError:
@@ -127,5 +127,5 @@ def _decoded(data: Mapping[str, Any]) -> StoredFile:
 def _inside(path: str) -> str:
     parts = PurePosixPath(path).parts
     if len(parts) < 2 or path.startswith(("/", ".")) or ".." in parts or "\0" in path:
-        raise ValueError(f"{path!r} is no path of a module's file")
+        raise ValueError(f"{path!r} is not a path of a module's file")
     return path

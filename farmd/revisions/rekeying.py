@@ -49,7 +49,7 @@ def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str
 
 
 def former_members(earlier: Iterable[ClusterFiles], now: ClusterFiles) -> list[str]:
-    """Servers that are no members any more and still know a key that is in use, by their former names."""
+    """Servers that are no longer members and still know a key that is in use, by their former names."""
     members, keys = _members(now), _keys(now)
     knowing = (_members(files) for files in earlier if keys & _keys(files))
     gone = {name for known in knowing for number, name in known.items() if number not in members}

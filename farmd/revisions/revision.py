@@ -45,7 +45,7 @@ class Revision:
     follows: str = ""
     """The digest of the revision that it was made from."""
     confirm_s: int = 0
-    """It takes itself back after so many seconds unless another revision follows; 0: it stays."""
+    """It takes itself back after this many seconds unless another revision follows; 0: it stays."""
     is_undo: bool = False
 
     @property

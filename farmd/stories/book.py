@@ -186,5 +186,5 @@ def _awaited(draft: Draft, moment: Moment) -> str:
     if moment.kind == "module.share" and not moment.data["serves"]:
         return draft.awaits or "module."  # After a failed check the module recovers, or is restarted soon.
     if moment.kind == "module.state" and moment.data.get("runs"):
-        return "module."  # Its checks may take long until they say that it is well.
+        return "module."  # Its checks may take long until they say that it is healthy.
     return _AWAITED.get(moment.kind, "")

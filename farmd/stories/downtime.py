@@ -60,7 +60,7 @@ def again(draft: Draft, moments: Sequence[Moment]) -> str:
                 causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)
             serves = bool(one.data.get("serves"))
         elif one.kind == "module.hands_over" or (one.kind.endswith("_requested") and not one.cause):
-            serves = False  # What follows an order or a drain is no failure.
+            serves = False  # What follows an order or a drain is not a failure.
     if not causes:
         return ""
     return f" It failed {len(causes) + 1} times in all, later because {', and because '.join(dict.fromkeys(causes))}."

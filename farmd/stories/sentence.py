@@ -51,7 +51,7 @@ def news(draft: Draft, text: str) -> str:
 
 def after_start(text: str, teller: str) -> str:
     """`text` for a story that is older than the last start of the server `teller`: without what it says of "now"."""
-    for present in (" It is not well yet", f" {_NOT_YET.partition(':')[0]}"):
+    for present in (" It is not healthy yet", f" {_NOT_YET.partition(':')[0]}"):
         text = text.partition(present)[0]
     return text if f"{teller} was rebooted" in text else f"{text} That was before {teller} last started."
 
@@ -118,17 +118,17 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     share = next((one for one in reversed(own) if one.kind == "module.share"), None)
     is_back = share is not None and bool(share.data.get("serves"))
     if is_back and share is not None:
-        end = f" It was well again after {outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))}."
+        end = f" It was healthy again after {outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))}."
     elif kinds & set(_FOR_GOOD):
-        end = f" Mend that, then run `farmctl module start {draft.module}`."
+        end = f" Fix that, then run `farmctl module start {draft.module}`."
     elif "module.hands_over" in kinds:
         end = ""
     elif "module.wait" in kinds:
-        end = " It starts by itself when that is mended."
+        end = " It starts by itself when that is fixed."
     elif any((one.node, one.mirror, one.kind) == (node, draft.module, "mirror.secondary") for one in moments):
         return StoryText(cause, f"{subject} {verb}, because {cause}.{moved} Its copy is up to date again.", waited_ms)
     else:
-        end = f" It is not well yet: see `farmctl module show {draft.module}`."
+        end = f" It is not healthy yet: see `farmctl module show {draft.module}`."
     return StoryText(
         cause, f"{subject} {verb}, because {cause}.{moved}{end}", waited_ms, needs_help=bool(end) and not is_back
     )
@@ -187,7 +187,7 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
             left_ms = max(one.at_ms, draft.began_ms)
         elif one.kind == "share.given":
             waited_ms = one.at_ms - left_ms
-            # If the node gets its clients back before it is well, the other nodes could not serve them either.
+            # If the node gets its clients back before it is healthy, the other nodes could not serve them either.
             ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
             is_served = ends is None or ends.kind != "share.taken"
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
@@ -283,9 +283,9 @@ def _why_left(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -
 def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
     """Where the time of a takeover went, by the events that end each part of it."""
     ends = (
-        (next((one for one in own if one.kind == TAKEOVER), None), "Be certain that nobody else runs it"),
+        (next((one for one in own if one.kind == TAKEOVER), None), "Make sure that nobody else runs it"),
         (next((one for one in own if one.kind == "module.state"), None), "Start it"),
-        (next((one for one in own if one.kind == "module.share"), None), "See that it is well"),
+        (next((one for one in own if one.kind == "module.share"), None), "Check that it is healthy"),
     )
     found, before_ms = [], since_ms
     for end, words in ends:
@@ -298,7 +298,7 @@ def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]
 # -- nodes that were lost ---------------------------------------------------------------------------------------------
 
 _PHASES = {
-    "detect_ns": "Be certain that it is gone",
+    "detect_ns": "Make sure that it is gone",
     "agree_ns": "Agree on who takes over",
     "program_ns": "Let the clients in",
 }
@@ -321,7 +321,7 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     text = f"{cause}, so {takers} took {clients} over after {span(waited_ms)}."
     if cut:
         # The lost nodes counted their connections up to 5 s before their end, so the number is not exact.
-        text += f" About {cut} connections had to be made anew." if cut > 1 else " 1 connection had to be made anew."
+        text += f" About {cut} connections had to be reopened." if cut > 1 else " 1 connection had to be reopened."
     if _were_unfit(draft, moments):  # The time counts from the node's report, not from the fault.
         text += " Clients may have waited for some seconds before, until the fault was noticed."
     elif knocked:
@@ -378,7 +378,7 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     kinds = [one.kind for one in own]
     if "lease.lost" in kinds:
         order = next((one for one in own if one.kind == "engine.ordered"), None)
-        earlier = own if order is None else own[: own.index(order)]  # What follows the order is no cause.
+        earlier = own if order is None else own[: own.index(order)]  # What follows the order is not a cause.
         cause = _confession(draft, [one for one in earlier if one.kind != "lease.lost"])
         cause = cause or f"{node} heard no majority of the voters"
         back = next((one for one in own if one.kind == "lease.regained"), None)
@@ -392,7 +392,7 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> StoryText:
-    """An application that is no module was gone on this node."""
+    """An application that is not a module was gone on this node."""
     missed = {str(one.data["rule"]): str(one.data.get("group")) for one in own if one.kind in _MISSED}
     # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
     found = {one.data["rule"]: one.data.get("gone_ms", one.at_ms - draft.began_ms) for one in own if one.kind in _FOUND}
@@ -402,9 +402,9 @@ def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> 
     # `moments_of` gives a group only to rules that the configuration still has.
     needs_help = any(one.kind in _MISSED and one.data["rule"] in lacking and "group" in one.data for one in own)
     if needs_help:
-        end = "It is not well yet: see `farmctl status`."
+        end = "It is not healthy yet: see `farmctl status`."
     elif lacking:
         end = f"The configuration no longer has {some_of(sorted(lacking))}."
     else:
-        end = f"It was well again after {span(max(found.values(), default=0))}."
+        end = f"It was healthy again after {span(max(found.values(), default=0))}."
     return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=needs_help)

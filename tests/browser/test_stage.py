@@ -92,7 +92,7 @@ def test_a_refusal_and_the_last_of_64_servers_are_for_everybody(tmp_path: Path, 
             page.goto(f"http://localhost:{port}{path}")
             if site is refused:
                 page.get_by_role("button", name="Make primary").click()
-                page.get_by_label("Lose that data for ever").wait_for()
+                page.get_by_label("Lose that data forever").wait_for()
             for scheme in ("light", "dark"):
                 page.emulate_media(color_scheme=scheme)
                 wrong = [one["id"] for one in Axe().run(page).response["violations"]]
@@ -239,5 +239,5 @@ def test_an_open_page_goes_on_at_another_server(
         stage.close(first)
         page.clock.run_for(10_000)
         page.wait_for_url(f"https://127.0.0.1:{second}/nodes/node3")
-        expect(page.get_by_text("monitor may look")).to_be_attached()
+        expect(page.get_by_text("monitor has read-only access")).to_be_attached()
         context.close()

@@ -53,7 +53,7 @@ def test_a_server_is_examined_and_an_order_waits_for_the_night(farm: Farm, brows
     person.page.get_by_role("link", name="node2").click()
     person.page.get_by_role("link", name="Examine it").click()
     person.page.get_by_role("button", name="Examine it").click()
-    person.reads("Is node2 fit for its work?")
+    person.reads("Is node2 fit to serve?")
     person.reads("kernel", seconds=60)
 
     person.go("/order/drain?node=node2")

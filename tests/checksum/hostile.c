@@ -20,7 +20,7 @@ static void folder(const char *path)
 	put_u64(&body, 1);
 	put_u64(&body, 1);
 	put_digest(&body, (struct digest){1, 1});
-	put_u8(&body, FOLDER_FORCE);
+	put_u8(&body, FOLDER_MUST_LIST);
 	channel_send(&channel, FRAME_FOLDER, &body);
 }
 

@@ -262,7 +262,7 @@ rm $0.tar
     def wait_well(self) -> None:
         """Until everything runs and every node has clients. Raises FarmError with what is not so."""
         try:
-            self.farm.wait("all is well", lambda: not self.ailing(), seconds=_WELL_S)
+            self.farm.wait("everything is fine", lambda: not self.ailing(), seconds=_WELL_S)
         except FarmError as error:
             raise FarmError("the farm", "; ".join(self.ailing()), error.next_step) from error
 
@@ -315,7 +315,7 @@ FAULTS = (
     Fault("nginx is ended by hand", "no process nginx", lambda w: w.signal(signal.SIGTERM)),
     Fault(
         "the disk with farmd's state is full, and nginx is killed",
-        "no process nginx.*well again",
+        "no process nginx.*healthy again",
         _both(World.fill_disk, _KILL_WEB),
         World.clear_disk,
     ),

@@ -112,7 +112,7 @@ def test_a_virtual_mac_that_the_nic_does_not_take(calm_farm: Farm) -> None:
 
     assert code == 3
     assert failed(findings).keys() == {"virtual-mac"}
-    assert undo in findings["virtual-mac"][0]["fix"], "the fix is what mends it"
+    assert undo in findings["virtual-mac"][0]["fix"], "the fix is what repairs it"
 
 
 @pytest.mark.parametrize(

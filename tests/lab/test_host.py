@@ -195,7 +195,7 @@ def test_an_interface_that_was_put_into_a_bridge_is_named_and_the_advice_helps(m
     farm.wait("only the bridge is named", lambda: problems() == named, seconds=PATIENCE_S)
     edit(file_of(farm, "node2"), '["eth0"]', '["br1"]')
     reload(farm, ["node2"])
-    farm.wait("all is well", lambda: not problems() and everybody_is_served(farm), seconds=PATIENCE_S)
+    farm.wait("everything is fine", lambda: not problems() and everybody_is_served(farm), seconds=PATIENCE_S)
 
 
 def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm: MakeFarm) -> None:

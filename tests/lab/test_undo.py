@@ -70,7 +70,7 @@ def test_the_undo_goes_on_without_a_node_that_cannot_follow(
             assert f"{LATE} lacks the configuration that is in force" in problems(farm, "node2")
             if fault is full_disk:
                 said = problems(farm, LATE)
-                assert "has another configuration than the one in force" in said
+                assert "has a different configuration than the one in force" in said
                 assert "should have undone the unconfirmed change" in said
                 assert "No space left on device" in said
         farm.wait("the late node has undone it, too", lambda: 8002 not in ports(farm, LATE), seconds=PATIENCE_S)

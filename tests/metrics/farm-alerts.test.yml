@@ -49,7 +49,7 @@ tests:
           - exp_labels: {severity: critical, farm: web, group: default}
             exp_annotations:
               summary: 'Some clients of a farm get no answer.'
-              description: '4096 buckets of group default in farm web have no node, so their clients get no answer. The nodes are drained, unwell, or have weight 0. `farmctl status` says which.'
+              description: '4096 buckets of group default in farm web have no node, so their clients get no answer. The nodes are drained, unhealthy, or have weight 0. `farmctl status` says which.'
   # FarmVipConflict: the first claim ever makes the series appear, so there is no increase yet.
   - interval: 15s
     input_series:
@@ -417,7 +417,7 @@ tests:
           - exp_labels: {severity: warning, farm: web, node: node1, module: web}
             exp_annotations:
               summary: 'One node does not serve an application.'
-              description: 'Module web is not well on node1 of farm web. `farmctl module show web` says what is wrong there.'
+              description: 'Module web is not healthy on node1 of farm web. `farmctl module show web` says what is wrong there.'
       - {eval_time: 15m, alertname: FarmModuleNotServed, exp_alerts: []}
       - eval_time: 23m
         alertname: FarmModuleNotServed

@@ -69,7 +69,7 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         assert "A disk of the receiving server has failed" in trouble
         two.ctl("stop")
         why = one.wait("alone", lambda status: status["role"] == "waiting" and not status["peer"]["connected"])["why"]
-        assert "until its file system is mended" in why
+        assert "until its file system is repaired" in why
 
 
 def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> None:

@@ -324,7 +324,7 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         _below(place, "printf 'an old backup' >table", uncover).wait()
         status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
         assert status["role"] != "primary"
-        one.wait("connected again", lambda status: "promote the other node, or mend" in status["trouble"])
+        one.wait("connected again", lambda status: "promote the other node, or fix" in status["trouble"])
         one.wait("covered", lambda status: not status["data_path_pid"] and not status["barred"])
         assert is_covered(place)
 

@@ -382,7 +382,7 @@ def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
         finally:
             subprocess.run(["umount", "--lazy", folder], check=True)
         assert "/m/log: Read-only" in why
-        assert "mend that disk" in why
+        assert "repair that disk" in why
 
 
 def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> None:

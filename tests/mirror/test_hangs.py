@@ -112,7 +112,7 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
             nodes.two.wait("told of it", lambda status: "the disk of the peer (10.93.0.1) hangs" in status["trouble"])
             one.ctl("status", "--check", code=3)
             assert unhealthy(one.api().status().data) == [f"mirror m: {trouble}"]
-        one.wait("well again", lambda status: not status["trouble"])
+        one.wait("healthy again", lambda status: not status["trouble"])
         assert told() == ["mirror.disk-hangs", "mirror.disk-answers"]
         equal(nodes, one)
 

@@ -92,8 +92,8 @@ def test_verify_under_load_names_what_differs_and_nothing_else_and_repair_mends_
         assert one.status()["in_sync"]
         assert two.status()["in_sync"]
         assert differences(one.data, two.data) == []
-        (one.data / "quiet5").write_text("the stream reaches what was made anew")
-        assert (two.data / "quiet5").read_text() == "the stream reaches what was made anew"
+        (one.data / "quiet5").write_text("the stream reaches what was recreated")
+        assert (two.data / "quiet5").read_text() == "the stream reaches what was recreated"
 
 
 def test_verify_is_the_primarys_in_sync() -> None:

@@ -106,9 +106,7 @@ def _copy_filter(folder: Path, mutant: Mutant | None) -> None:
         text = source.read_text()
         if mutant and mutant.file == source.name:
             if text.count(mutant.old) != 1:
-                raise CannotBuildError(
-                    f"{source.name} does not have `{mutant.old}` once: mend the mutant {mutant.name}"
-                )
+                raise CannotBuildError(f"{source.name} does not have `{mutant.old}` once: fix the mutant {mutant.name}")
             text = text.replace(mutant.old, mutant.new)
         text = _MASK.sub(r"\1 &= \2;", text)
         if _OTHER_ASSEMBLY.search(text):

@@ -55,7 +55,7 @@ MUTANTS = (
         "hops are not counted", "forward.h", "trail = (trail & TRAIL_HOPS) + 1;", "trail = (trail & TRAIL_HOPS) | 1;"
     ),
     Mutant("one hop more", "forward.h", "(trail & TRAIL_HOPS) >= FARM_HOPS", "(trail & TRAIL_HOPS) > FARM_HOPS"),
-    Mutant("a search begins anew at every node", "forward.h", " || trail & TRAIL_SEARCH", ""),
+    Mutant("a search starts over at every node", "forward.h", " || trail & TRAIL_SEARCH", ""),
     Mutant(
         "a new connection is looked for",
         "forward.h",
@@ -110,7 +110,7 @@ def packets_to_find(mutant: Mutant, most: int) -> int | None:
 def main() -> int:
     """Print the table; 1 if a mutant was not found."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--packets", type=int, default=500_000, help="give a mutant up after so many")
+    parser.add_argument("--packets", type=int, default=500_000, help="give a mutant up after this many")
     most = parser.parse_args().packets
     missed = 0
     for mutant in MUTANTS:

@@ -229,7 +229,7 @@ def test_another_layout_begins_with_fresh_maps(fresh: Rig) -> None:
     with Map.get(fresh.pin_dir / "lease") as other:
         other.pin(fresh.pin_dir / "planes")
     again = fresh.attach()
-    assert "fresh maps: farm_planes has another layout now" in again.attachments[0].reason
+    assert "fresh maps: farm_planes has a different layout now" in again.attachments[0].reason
     with Map.get(fresh.pin_dir / "lease") as lease:
         assert lease.read(0, 8) == bytes(8)  # closed until an engine opens it
     again.close()
@@ -354,7 +354,7 @@ def test_a_compiled_filter_that_is_missing_or_is_none(rig: Rig, tmp_path: Path) 
     with pytest.raises(KernelError, match=r"cannot be read: No such file.*cext/build\.py"):
         rig.run(Filter.attach, rig.config, KEY, [rig.facts], object_path=tmp_path / "none.o")
     (tmp_path / "text.o").write_text("no ELF file")
-    with pytest.raises(KernelError, match=r"no compiled filter.*cext/build\.py"):
+    with pytest.raises(KernelError, match=r"not a compiled filter.*cext/build\.py"):
         rig.run(Filter.attach, rig.config, KEY, [rig.facts], object_path=tmp_path / "text.o")
 
 

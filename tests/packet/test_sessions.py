@@ -209,6 +209,6 @@ def test_a_connection_that_nat_passes_on_and_that_begins_in_transition_needs_nob
 
     since_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     note(rig.pin_dir, place, {}, since_ns)
-    assert sessions_since(rig.pin_dir, since_ns) == [], "a port is no connection"
+    assert sessions_since(rig.pin_dir, since_ns) == [], "a port is not a connection"
     expect(rig.judge(begins), begins, "accept-fresh-new", rule)
     expect(rig.judge(follows), follows, "accept-fresh-socket", rule)

@@ -30,8 +30,8 @@ def test_a_seed_is_a_farm_and_its_fate() -> None:
 
 
 REGRESSIONS = {
-    1766: "a voter asked for ever with a ballot that another had outbid under the same counter",
-    150: "formation: a voter that had reserved its own ballot could not adopt the view it fetched, and asked for ever",
+    1766: "a voter asked forever with a ballot that another had outbid under the same counter",
+    150: "formation: a voter that had reserved its own ballot could not adopt the view it fetched, and asked forever",
 }
 
 

@@ -176,7 +176,7 @@ def dead(cluster: Cluster) -> None:
     """A server that had the copy of a database is gone."""
     cluster.lose("node1")
     cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
-    parts = ((500, "Be certain that nobody else runs it"), (20, "Start it"), (380, "See that it is well"))
+    parts = ((500, "Make sure that nobody else runs it"), (20, "Start it"), (380, "Check that it is healthy"))
     story = StoryData(
         id="1",
         at=_SINCE,

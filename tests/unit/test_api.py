@@ -210,5 +210,5 @@ def test_a_server_in_no_cluster_says_so_to_orders_that_only_members_know(farm: S
     farm.backend.is_member = False
     farm.backend._daemon = MagicMock(left=None)
     status, answer = ask(farm, "POST", "/v1/invitations", b"{}")
-    assert (status, answer["data"]["cause"]) == (409, "this server is in no cluster")
+    assert (status, answer["data"]["cause"]) == (409, "this server is not in a cluster")
     assert "farmctl invite" in answer["data"]["next_step"]

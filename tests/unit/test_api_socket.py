@@ -182,7 +182,7 @@ def test_a_long_poll_that_nobody_ends_is_cut_after_the_grace(tmp_path: Path, cap
         return time.monotonic() - started
 
     assert asyncio.run(scenario()) < 5
-    assert not caplog.text, "that is no failure"
+    assert not caplog.text, "that is not a failure"
 
 
 def test_a_user_of_this_server_does_not_get_all_descriptors_of_farmd(

@@ -424,7 +424,7 @@ class ClusterOfTwo(Client):
 
     def _call(self, method: str, target: str, kind: str, *_: Any, **__: Any) -> Answer[Any]:
         happened = [
-            {"id": n, "at": "2026-08-01T12:00:00Z", "text": "is well", "data": {"module": "web"}} for n in (1, 2)
+            {"id": n, "at": "2026-08-01T12:00:00Z", "text": "is healthy", "data": {"module": "web"}} for n in (1, 2)
         ]
         data = {
             "FarmStatus": {"members": [member(1), member(2, "left")], "problems": []},

@@ -32,7 +32,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
             orders += 1
             number = data["revision"] = 5 if is_made or orders > 1 else 4
             if orders == 1:
-                raise OSError("the answer is no HTTP, or incomplete")
+                raise OSError("the answer is incomplete or not HTTP")
         elif target == "/v1/configuration":
             kind, data = "Configuration", {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True}
         elif target == "/v1/configuration/revisions/5":

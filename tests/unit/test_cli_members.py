@@ -195,7 +195,7 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(mo
     monkeypatch.setattr(cluster, "configuration", stuck)
     monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(configuration, "_IN_FORCE_S", 0)
-    with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Mend .* `farmctl remove node3` again"):
+    with pytest.raises(TimedOut, match=r"s: on node2 it cannot be written\. Fix .* `farmctl remove node3` again"):
         members.remove(Session.from_environment(), "node3")
 
 
@@ -222,7 +222,7 @@ def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytes
     monkeypatch.setattr(Session, "client", lambda _: cluster)
     monkeypatch.setattr(members, "change", cluster.change)
     monkeypatch.setattr(configuration, "_VOTERS_S", 0)
-    with pytest.raises(TimedOut, match="node3 is no member any more, but the disk of node2 is full"):
+    with pytest.raises(TimedOut, match="node3 is no longer a member, but the disk of node2 is full"):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3", "add", "use", "drop"]
 
@@ -325,7 +325,7 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: p
     with pytest.raises(Refused, match=r"heartbeats come from node3, .* farm-web there \(TCP port 4807\)"):
         members.rekey(Session.from_environment())
 
-    mute.configuration.side_effect = Refused("node3", "it says why itself", "Mend that")
+    mute.configuration.side_effect = Refused("node3", "it says why itself", "Fix that")
     with pytest.raises(Refused, match="it says why itself"):
         members.rekey(Session.from_environment())
 

@@ -74,12 +74,12 @@ def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> N
     story = {
         "id": "a1",
         "at": NOW,
-        "text": "nothing on node3 listened on web. It is not well yet: see `farmctl status`.",
+        "text": "nothing on node3 listened on web. It is not healthy yet: see `farmctl status`.",
     }
     status = cast(FarmStatus, farm_status() | {"stories": [story]})
     assert "listened on web. (farmctl story a1)" in shown(status)
     status["problems"] = [{"severity": "error", "text": "nothing listens", "next_step": "Start it"}]
-    assert "not well yet" in shown(status)
+    assert "not healthy yet" in shown(status)
 
 
 def test_a_farm_in_trouble_says_so_first() -> None:

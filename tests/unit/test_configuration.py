@@ -676,7 +676,7 @@ def test_keys_are_never_shown(cluster: Cluster) -> None:
 def test_a_revision_writes_to_modules_only(path: str) -> None:
     data = Revision(1, "", "ops", "a test", ClusterFiles("", {}, {path: StoredFile(b"")})).encode()
 
-    with pytest.raises(ValueError, match="no path"):
+    with pytest.raises(ValueError, match="not a path"):
         Revision.decode(data)
 
 
@@ -980,7 +980,7 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
         asyncio.run(cluster.change("node0", files, "ops", "a test", **how))
 
     cluster.away = {"node3", "node4", "node5"}
-    with pytest.raises(Refused, match=r"with node3, node4 and node5, .* no majority of the 6 .*`farmctl invite`"):
+    with pytest.raises(Refused, match=r"with node3, node4 and node5, .* not a majority of the 6 .*`farmctl invite`"):
         apply(6)
     apply(5)
     apply(6, alone=True)

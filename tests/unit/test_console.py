@@ -483,7 +483,7 @@ def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
         assert answer.status == 200
         assert token not in unescape((await site.browse("GET", "/users"))[1])
         await site.sign_in("monitor")  # With the password of before.
-        assert "monitor may look, drain" in words((await site.browse("GET", "/"))[1])
+        assert "monitor may view, drain" in words((await site.browse("GET", "/"))[1])
 
     run(story)
 
@@ -629,7 +629,7 @@ def test_a_page_goes_on_at_another_server_from_the_same_address(site: Site, monk
             status, page = await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={})
             assert (status, '<meta http-equiv="refresh"' in page) == (503, True)
         assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
-        assert "monitor may look" in (await site.browse("GET", "/"))[1]
+        assert "monitor has read-only access" in (await site.browse("GET", "/"))[1]
         with pytest.raises(NotPermitted):
             site.guard.admitted(ticket, "192.0.2.10")
 
@@ -658,7 +658,7 @@ def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
         text = keeper.newest().files.farm_toml
         first = await site.browse("POST", "/configuration", do="try", revision=seen, text=f"# one\n{text}")
         assert first == (303, "/configuration")
-        assert "admin on node0 tries a change: farm.toml is changed." in words(
+        assert "admin on node0 is trying a change: farm.toml is changed." in words(
             (await site.browse("GET", "/configuration"))[1]
         )
         for what in ("try", "check"):

@@ -67,7 +67,7 @@ def test_what_is_no_package_is_refused(site: Site) -> None:
     async def story() -> None:
         await site.sign_in("admin")
         for data, cause in (
-            (b"hello", "It is no zip file"),
+            (b"hello", "It is not a zip file"),
             (b"", "It is empty"),
             (bytes(800 << 10), "more than 700 KiB"),
         ):

@@ -32,7 +32,7 @@ def answers(page: str) -> list[str]:
         ("calm", "/", CALM),
         ("dead", "/", ["Everything is still running", "No data lost, but a copy is missing", "Switch node1 on"]),
         ("unsafe", "/", ["shopdb is down", "The newest data is on node2", "Switch node2 on"]),
-        ("dark", "/", ["node1 serves nobody", "No data lost, but a copy is missing", "Look after node2, node3, node4"]),
+        ("dark", "/", ["node1 serves nobody", "No data lost, but a copy is missing", "Check on node2, node3, node4"]),
         ("calm", "/modules/shopdb", ["node2 serves", "The data is safe on two servers", "Nothing to do"]),
         ("dead", "/modules/shopdb", ["node2 serves", "No data lost, but a copy is missing", "Switch node1 on"]),
         ("unsafe", "/modules/shopdb", ["Nobody serves it", "The newest data is on node2", "Switch node2 on"]),
@@ -40,7 +40,7 @@ def answers(page: str) -> list[str]:
         (
             "dark",
             "/nodes/node1",
-            ["node1 serves nobody", "If it fails, nobody takes over", "Look after node2, node3, node4"],
+            ["node1 serves nobody", "If it fails, nobody takes over", "Check on node2, node3, node4"],
         ),
         ("dead", "/nodes/node3", ["node3 serves", "If it fails, nobody serves", "Leave it on"]),
     ],
@@ -61,7 +61,10 @@ def test_a_server_that_is_cut_off_does_not_speak_for_the_others(tmp_path: Path) 
         site = Stage(tmp_path, "dark")
         await site.sign_in("monitor")
         page = (await site.browse("GET", "/"))[1]
-        assert "It reaches 1 of 4 votes, and needs 3. If the other servers reach each other, they serve" in words(page)
+        assert (
+            "It reaches 1 of 4 votes, and needs 3. If the other servers can reach each other, they are still serving"
+            in words(page)
+        )
         assert '<a href="https://192.0.2.12:4807/" rel="noreferrer">Ask node2</a>' in page
 
     asyncio.run(story())
@@ -74,8 +77,8 @@ def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serves_wit
             member["state"] = "left"
         await site.sign_in("admin")
         page = (await site.browse("GET", "/"))[1]
-        assert answers(page)[2] == "Look after node2, node3, node4"
-        assert "Only if the others are off for good: if they run, clients are served twice. Go on alone" in words(page)
+        assert answers(page)[2] == "Check on node2, node3, node4"
+        assert "off for good: if they are running, clients are served twice. Go on alone" in words(page)
         assert "farmctl" not in words(page)
 
     asyncio.run(story())
@@ -88,7 +91,7 @@ def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_pa
         assert order not in (await site.browse("GET", "/nodes/node1"))[1]
         await site.sign_in("admin")
         assert order in (await site.browse("GET", "/nodes/node1"))[1]
-        assert "if they run, clients are served twice" in words((await site.browse("GET", order))[1])
+        assert "If they are running, clients are served twice" in words((await site.browse("GET", order))[1])
         assert await site.browse("POST", order) == (303, "/nodes/node1")
         assert site.farm.asked[-1] == ("ready", "node1", "alone")
 
@@ -117,7 +120,7 @@ def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "calm")
         await site.sign_in("admin")
-        assert "How it goes node1 runs 7.2 all servers run" in words((await site.browse("GET", "/upgrade"))[1])
+        assert "Progress node1 runs 7.2 all servers run" in words((await site.browse("GET", "/upgrade"))[1])
 
     asyncio.run(story())
 
@@ -148,7 +151,7 @@ def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
         _problem(site, "node2", "mirror shopdb: this copy is odd", "See `farmctl mirror status shopdb`", order="look")
         await site.sign_in("admin")
         page = words((await site.browse("GET", "/"))[1])
-        assert "Module shopdb is stopped on node1, so it would not take over If it has failed, mend that" in page
+        assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
         assert "What is wrong What is wrong Mirror shopdb: node2's copy is odd See shopdb" in unescape(page)
         assert "farmctl" not in page
 
@@ -239,7 +242,9 @@ def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path:
         await site.sign_in("control")
         page = (await site.browse("GET", "/modules/shopdb"))[1]
         assert "node1 fell silent</a>" in page
-        assert "Be certain that nobody else runs it 0.50 s Start it 0.02 s See that it is well 0.38 s" in words(page)
+        assert "Make sure that nobody else runs it 0.50 s Start it 0.02 s Check that it is healthy 0.38 s" in words(
+            page
+        )
         assert "1.0 to 4.0 ms, now 4.0 ms" in page
         assert "Minutes ago node1 node2 0.0 20 84 0.2 20 83" in words(page)
         assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
@@ -356,7 +361,7 @@ def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(
         await site.sign_in("control")
         order = "/order/drain?node=node2"
         page = words((await site.browse("GET", order))[1])
-        assert "shopdb goes to node1. Its clients wait for a moment." in page
+        assert "shopdb moves to node1. Its clients wait for a moment." in page
         assert await site.browse("POST", order) == (303, "/nodes/node2")
         assert site.orders == [{"node": "node2", "member": "node2", "verb": "drain"}]
 
@@ -398,7 +403,7 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
             "Both copies are being compared 42 %, about 2 min left",
             False,
         ),
-        ({"job": _job("failed", error="node 1 was lost")}, "did not come to its end node1 was lost.", False),
+        ({"job": _job("failed", error="node 1 was lost")}, "did not finish node1 was lost.", False),
         ({"job": _compared(0, [])}, "Both copies are equal 1,234 files and folders were compared.", False),
         (
             {"job": _compared(1, [{"kind": "data", "path": "a/<b>"}])},
@@ -474,8 +479,8 @@ def test_a_servers_page_has_its_load_and_disk(tmp_path: Path) -> None:
 
 def test_a_story_is_text_for_a_report() -> None:
     rows = [{"at_ms": 0, "who": "node1", "what": "falls silent"}, {"at_ms": 503, "who": "node2", "what": "takes over"}]
-    budget = [{"ms": 500, "what": "Be certain"}]
+    budget = [{"ms": 500, "what": "Make sure"}]
     text = storypage.report({"at": "2026-12-17T03:12:07Z", "text": "It moved.", "rows": rows, "budget": budget})
 
     assert text.splitlines()[1:4] == ["It moved.", "", "      0 ms  node1 falls silent"]
-    assert text.endswith("Where the time went:\n    500 ms  Be certain")
+    assert text.endswith("Where the time went:\n    500 ms  Make sure")

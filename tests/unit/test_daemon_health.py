@@ -82,7 +82,7 @@ def test_a_weight_of_nought_counts_for_its_group_only() -> None:
     view = farms.view()
     light = bytes(0 if node == ME else weight for node, weight in enumerate(view.weights[1]))
     report = farms.report(replace(view, weights=(view.weights[0], light)))
-    assert verdict(report) == Health(False, "node1 has the weight 0 in group heavy")
+    assert verdict(report) == Health(False, "node1 has weight 0 in group heavy")
     assert judge(FARM, report, NOW_NS, FARM.rules[:1], EVERYWHERE).healthy
 
 

@@ -124,7 +124,7 @@ def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> 
     ("why", "step"),
     [
         (Hindrance.NO_LISTENER, "Nothing listens on a port of that group on node2 and node3: first start the service"),
-        (Hindrance.NOT_WELL, "The group's module is not well on node2 and node3"),
+        (Hindrance.NOT_WELL, "The group's module is not healthy on node2 and node3"),
         (Hindrance.UNATTENDED, "farmd does not run on node2 and node3"),
         (Hindrance.RECOVERING, "The service has just come back on node2 and node3"),
     ],

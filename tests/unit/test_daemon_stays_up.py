@@ -238,7 +238,7 @@ def test_farmd_comes_up_on_a_host_that_cannot_have_all_that_farm_toml_gives_it(t
             namespace.run(no_ipv6.write_text, "0")
             until("it says what else is wrong", lambda: says("interface eth1"))
             namespace.ip("link add eth1 up type veth peer name other1")
-            until("all is well", lambda: serves(client) and not says("eth1"))
+            until("everything is fine", lambda: serves(client) and not says("eth1"))
             until("eth1 is filtered, too", lambda: "xdp" in namespace.ip("link show eth1"))
 
 

@@ -121,7 +121,7 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
     report = farms.report(view, deadline_ns=0)
     others = tuple(replace(peer, config_ids=(ConfigId(1),)) for peer in report.peers[1:])
     assert problems(replace(report, peers=(report.peers[0], *others)))[0] == (
-        "error: node1 has another configuration than the one in force: it takes no new clients. "
+        "error: node1 has a different configuration than the one in force: it takes no new clients. "
         "Copy farm.toml and the key file from node2, node3, run `farmctl reload`"
     )
 
@@ -129,7 +129,7 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
 def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
     report = with_files(farms.report(farms.view()), farms.FILE, ConfigId(1), farms.FILE)
     assert problems(report) == [
-        "warning: farm.toml or the hash key of node2 is not in force: other nodes have another one. "
+        "warning: farm.toml or the hash key of node2 is not in force: other nodes have a different one. "
         "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
         "If you have done that, see `farmctl status` on those"
     ]
@@ -139,7 +139,7 @@ def test_a_change_that_waits_for_a_node_without_farmd_needs_no_second_apply() ->
     report = with_files(farms.report(farms.view()), ConfigId(1), ConfigId(1), farms.FILE)
     stopped = replace(report.peers[2], hindered=(Hindrance.UNATTENDED,) * 2)
     text, *_ = problems(replace(report, peers=(*report.peers[:2], stopped)))
-    assert "other nodes have another one. Run `systemctl start farmd` on node3" in text
+    assert "other nodes have a different one. Run `systemctl start farmd` on node3" in text
 
 
 def test_a_change_that_is_applied_needs_no_second_apply() -> None:
@@ -181,8 +181,8 @@ def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str
     [
         (3, (0, 1, 2), ""),
         (3, (2,), ""),
-        (3, (0, 1), "voters:  from node1 and node2, as the remaining voters are no majority"),
-        (3, (1, 2), "voters:  from node2, as the remaining voters are no majority"),
+        (3, (0, 1), "voters:  from node1 and node2, as the remaining voters are not a majority"),
+        (3, (1, 2), "voters:  from node2, as the remaining voters are not a majority"),
         (2, (0, 1), "third-vote: , as the two servers have no third vote"),
     ],
 )
@@ -240,7 +240,7 @@ def test_a_server_that_clients_cannot_reach_is_not_told_to_wait() -> None:
     report = farms.report(farms.view(), deadline_ns=0)
     me, *others = report.peers
     peers = (replace(me, state=MemberState.UNFIT), *(replace(one, leased=True) for one in others))
-    assert "Mend what keeps clients from reaching this node" in problems(replace(report, peers=peers))[0]
+    assert "Fix what keeps clients from reaching this node" in problems(replace(report, peers=peers))[0]
 
 
 def test_a_server_without_the_others_is_not_told_to_take_one_out() -> None:
@@ -555,7 +555,7 @@ def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_m
     assert found["text"].endswith(": it has no content until you say which server has the right files")
     assert found["next_step"] == "Run `farmctl module prim shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
-    assert found["next_step"].startswith("Mend that here")  # Else people would wait for ever.
+    assert found["next_step"].startswith("Fix that here")  # Else people would wait for ever.
     (found,) = module_problems([{**shop, "trouble": "stopped for good"}])
     assert found["next_step"] == "Run `farmctl module prim shop` there"
 

@@ -73,7 +73,7 @@ def nic(**changes: Any) -> LinkFacts:
 def assert_finding(found: Finding, level: Level, text: str) -> None:
     assert found.level == level, found
     assert text in found.text
-    assert bool(found.fix) == (level is not OK), "a fix stands beside what is not well, and only there"
+    assert bool(found.fix) == (level is not OK), "a fix stands beside what is not healthy, and only there"
 
 
 def levels(findings: Sequence[Finding]) -> dict[str, Level]:

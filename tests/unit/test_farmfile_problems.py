@@ -58,7 +58,7 @@ def test_the_file_that_the_cases_change_is_good() -> None:
 
 NO_PORTS = ', which names no ports. Write a port from 1 to 65535, a range such as "8000-8099", or "any".'
 NO_RANGE = (
-    ", which is no range of ports from 1 to 65535, lower end first. "
+    ", which is not a range of ports from 1 to 65535, lower end first. "
     'Write a port from 1 to 65535, a range such as "8000-8099", or "any".'
 )
 CASES = [
@@ -99,7 +99,7 @@ CASES = [
      '3:15: 03:00:00:00:00:01 is a group address, and delivery "flood" needs a unicast one. '
      'Take one whose first byte is even, such as 02, or delivery = "multicast".'),
     ("[node]", 'delivery = "multicast"\nvirtual_mac = "02:00:00:00:00:01"',
-     '4:15: 02:00:00:00:00:01 is no group address, which delivery "multicast" needs. '
+     '4:15: 02:00:00:00:00:01 is not a group address, which delivery "multicast" needs. '
      "Take one whose first byte is odd, such as 03."),
     ("[node]", 'delivery = "directed"\nvirtual_mac = "02:00:00:00:00:01"',
      '4:1: delivery "directed" has no virtual MAC. Remove it: VIPs resolve to the nodes\' own addresses.'),
@@ -123,7 +123,7 @@ CASES = [
     # Meaning
     ("[node]", '[node]\nname = "node3"', '4:8: there is no member "node3". Did you mean "node2"?'),
     ('"node2"', '"node1"', '9:8: two members are named "node1". Give each member a name of its own.'),
-    ("number = 1", "number = 0", '10:10: 0 is already the number of "node1". Take a free one, such as 1.'),
+    ("number = 1", "number = 0", '10:10: 0 is already the number of "node1". Choose a free one, such as 1.'),
     ('"10.77.0.12"', '"10.77.0.11"',
      '11:14: 10.77.0.11 is already an address of "node1". Give each member its own addresses.'),
     ('"10.77.0.12"', '"fd77::12"', '11:14: fd77::12 is IPv6, but "node1" has IPv4 in this place. '
@@ -194,7 +194,7 @@ def test_a_witness_has_no_weight_and_no_interfaces_and_must_vote() -> None:
 
     assert [problem.partition(". ")[0] for problem in problems(text)] == [
         '5:1: "node1" is a witness, which has no filter',
-        '9:8: "node1" is a witness but no voter, so it does nothing',
+        '9:8: "node1" is a witness but not a voter, so it does nothing',
         '19:13: "node1" is a witness, which has no weight',
     ]
 
@@ -267,7 +267,7 @@ def test_the_excerpt_reads_the_file_by_itself_and_does_without(tmp_path: Path) -
 
 
 def test_the_excerpt_never_talks_to_the_terminal() -> None:
-    error = ConfigError((Problem("farm.toml", 1, 3, "bad", "Mend it."), Problem("farm.toml", 1, 500, "far", "Look.")))
+    error = ConfigError((Problem("farm.toml", 1, 3, "bad", "Fix it."), Problem("farm.toml", 1, 500, "far", "Look.")))
 
     shown = excerpt.render(error, "\x1b[31m red")
 

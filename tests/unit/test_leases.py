@@ -104,7 +104,7 @@ def test_a_new_view_keeps_the_deadline_but_not_the_echoes() -> None:
     assert lease.proven
     lease.new_view(TWO, 500)
     assert (lease.deadline_ns, lease.proven) == (500, False)
-    assert not lease.echoed(110, N0, 2, clear=True), "one voter under the new view is no majority"
+    assert not lease.echoed(110, N0, 2, clear=True), "one voter under the new view is not a majority"
     assert lease.echoed(110, N1, 2, clear=True)
     assert (lease.deadline_ns, lease.proven) == (600, True)
 

@@ -168,7 +168,7 @@ def test_whoever_forges_a_members_number_makes_nobody_break_a_good_file() -> Non
     receiver._refuse(SimpleNamespace(), ("192.0.2.12", 4804), datagram, Dropped(DropReason.MISNUMBERED))  # type: ignore[arg-type]
     (warning,) = receiver.warnings()
     assert "node2 (192.0.2.12), or somebody with its address, sends as member number 0, which is node1" in warning
-    assert "If that stays so, compare" in warning
+    assert "If this persists, compare" in warning
 
 
 def test_an_old_session_cannot_be_replayed() -> None:

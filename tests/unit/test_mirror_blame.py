@@ -22,7 +22,7 @@ def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_sou
         resync = Resync(CONFIG, None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
         async with resync._expecting_answer(1):
             resync._on_answer({"token": 1, "error": "it has ended", "failed_on_source": failed_on_source})
-            raise FarmError("/srv/db", "it cannot be synced", "Mend that")
+            raise FarmError("/srv/db", "it cannot be synced", "Fix that")
 
     with pytest.raises(FarmError) as raised:
         asyncio.run(story())

@@ -1004,7 +1004,14 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
     node.handle(0, PeerSaid(1, GIVEN_UP))
     text = _refusal(node.handle(0, Ordered(Promote())))
     # Its disk may be empty. Whoever gives this copy up then has no data left.
-    steps = ("set up anew", "First look at the files of node 2", "empty", "--accept stale", "--give-up", "deletes")
+    steps = (
+        "set up from scratch",
+        "First look at the files of node 2",
+        "empty",
+        "--accept stale",
+        "--give-up",
+        "deletes",
+    )
     assert "To keep them, promote this node: --accept stale" in text
     assert sorted(steps, key=text.index) == list(steps)
 

@@ -95,16 +95,16 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
         with full:
             agent = _agent(tmp_path)
             await agent.questions.ask(ClaimRegister(claim, ordered=False))
-            agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node serves no more", {}))
+            agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node no longer serves", {}))
             await agent.questions.ask(ReadRegister())
             assert cause in _trouble(agent, connected=False)
         await agent.questions.ask(ReadRegister())
-        assert _trouble(agent, connected=False).startswith("this node serves no more; see that node 2 runs;")
+        assert _trouble(agent, connected=False).startswith("this node no longer serves; make sure that node 2 runs;")
         assert "promote the other node" in _trouble(agent, connected=True)
         with patch("farmd.mirror.protocol.status._newer", return_value="this"):
             assert "the other node" not in _trouble(agent, connected=True), "its copy lacks writes"
         with patch.object(nodestatus, "_peer_may_serve", return_value=True):
-            assert _trouble(agent, connected=True) == "this node serves no more"
+            assert _trouble(agent, connected=True) == "this node no longer serves"
 
     asyncio.run(check())
 
@@ -139,7 +139,7 @@ def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primar
 
     async def check() -> None:
         agent = _agent(tmp_path)
-        following = [asyncio.create_task(agent.peer._follow(_Connection(*said))) for said in ((), (hello,))]
+        following = [asyncio.create_task(agent.peer._run_session(_Connection(*said))) for said in ((), (hello,))]
         await asyncio.sleep(0)
         for _ in range(4):  # connected, lost, connected, and the peer's message
             await agent._step()
@@ -159,7 +159,7 @@ def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Pat
     async def check() -> None:
         agent = _agent(tmp_path)
         agent.peer = MirrorPeer(CONFIG, None, events.append)
-        following = [asyncio.create_task(agent.peer._follow(each)) for each in (old, new)]
+        following = [asyncio.create_task(agent.peer._run_session(each)) for each in (old, new)]
         await asyncio.sleep(0)
         before = len(events)
         for connection in (old, new):
@@ -479,7 +479,7 @@ def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(t
 def test_everything_is_compared_after_a_restore_that_fails_half_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=FarmError("/srv/db", "no room", "Mend that")))
+    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=FarmError("/srv/db", "no room", "Fix that")))
 
     async def check() -> None:
         agent = _agent(tmp_path)
@@ -863,7 +863,7 @@ def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come
     async def run() -> None:
         agent = _agent(tmp_path)
         agent.core._state.phase = MirrorPhase.PRIMARY
-        unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Mend it"))
+        unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Fix it"))
         with patch.object(agent.failover, "refuse_swap", unfit), pytest.raises(Refused):
             await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", {})
 

@@ -423,7 +423,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     text = render(Answer(status, "node1", NOW, (), {}), Style(False))
 
     assert text.count(reason) == 1
-    step = f"Mend this, then it starts by itself: {reason}. See the log"
+    step = f"Fix this, then it starts by itself: {reason}. See the log"
     assert f"!! module db waits: its mirror does not start\n   -> {step}\n" in text
     assert tell.call_args.args[2] == "its mirror does not start", "a story says it after `because`"
 

@@ -79,15 +79,15 @@ def test_each_kind_of_check_has_its_usual_consequence(check: str, kind: CheckKin
         ('[[check]]\ntcp = "a:1"\nhttp = "http://a"', 1, 3, "has tcp and http"),
         ('[[check]]\ntcp = "192.0.2.1"', 2, 7, "not an address and a port"),
         ('[[check]]\nhttp = "ftp://a"', 2, 8, "not a URL"),
-        ('[[check]]\nprocess = "("', 2, 11, "no regular expression"),
+        ('[[check]]\nprocess = "("', 2, 11, "not a regular expression"),
         ('[[check]]\nscript = "../x"', 2, 10, "outside of the module"),
         ('[[check]]\ntcp = "a:1"\nstatus = 200', 3, 10, '"status" means nothing for tcp'),
         ('[[check]]\ntcp = "a:1"\naction = "wait"', 3, 10, "does not fit"),
         ('[[check]]\ntcp = "a:1"\n[[check]]\ntcp = "a:1"', 3, 3, "two checks are named"),
         ('failover = "x: if (a.b == down) then jump();"', 1, 12, 'no action "jump"'),
         ('services = ["a b"]', 1, 13, "not the name of a systemd unit"),
-        ('services = ["a"]\n[settings.b]\nNice = "5"', 2, 11, '"b" is no service'),
-        ('services = ["a"]\n[settings.a]\n"Nice=" = "5"', 3, 11, "is no setting of a service"),
+        ('services = ["a"]\n[settings.b]\nNice = "5"', 2, 11, '"b" is not a service'),
+        ('services = ["a"]\n[settings.a]\n"Nice=" = "5"', 3, 11, "is not a setting of a service"),
     ],
 )
 def test_a_mistake_has_its_place(text: str, line: int, column: int, cause: str) -> None:

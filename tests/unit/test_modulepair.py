@@ -163,10 +163,10 @@ def test_several_directories_are_told_apart_by_their_whole_path() -> None:
         ('mode = "mirror"\nnodes = ["a"]\ndirectories = ["/srv/db"]', "a mirror has two nodes"),
         ('mode = "mirror"\nnodes = ["a", "a"]\ndirectories = ["/srv/db"]', "a mirror has two nodes"),
         ('mode = "mirror"\nnodes = ["a", "b"]', "nothing says which directories"),
-        (PAIR.replace("/srv/db", "srv/db"), '"srv/db" is no directory'),
+        (PAIR.replace("/srv/db", "srv/db"), '"srv/db" is not a directory'),
         (PAIR + 'exclude = ["a//b"]', "empty component"),
         (PAIR + 'takeover = "never"', 'is "never"'),
-        (PAIR + 'default_primary = "node9"', '"node9" is no node of this mirror'),
+        (PAIR + 'default_primary = "node9"', '"node9" is not a node of this mirror'),
         ('directories = ["/srv/db"]', '"directories" means nothing in mode "farm"'),
     ],
 )
@@ -179,7 +179,7 @@ def test_a_mistake_in_its_file_is_named(wrong: str, said: str) -> None:
 
 
 def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
-    assert '/m/db1/module.toml:0: "node7" is no node of this farm' in problems(PAIR.replace("node2", "node7"))
+    assert '/m/db1/module.toml:0: "node7" is not a node of this farm' in problems(PAIR.replace("node2", "node7"))
     said = problems(PAIR, PAIR.replace("/srv/db", "/srv"))
     assert "the mirror of module db1 uses port 7800 already. Write mirror_port = 7801," in said
     assert "/srv holds /srv/db of module db1" in said

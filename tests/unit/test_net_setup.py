@@ -235,7 +235,7 @@ def test_strict_reverse_path_filtering_is_loosened_only_where_it_is_on(bench: Be
     assert bench.host.run(sysctl.read, "ipv4/conf/eth0/rp_filter") == 0
 
     bench.host.run(sysctl.write, "ipv4/conf/all/rp_filter", 1)
-    assert not bench.host.run(setup.has_settings, ["eth0"], [ip_address("10.0.0.1")]), "so farmd mends it at once"
+    assert not bench.host.run(setup.has_settings, ["eth0"], [ip_address("10.0.0.1")]), "so farmd fixes it at once"
     bench.apply()
     assert bench.host.run(setup.has_settings, ["eth0"], [ip_address("10.0.0.1")])
     assert bench.host.run(sysctl.read, "ipv4/conf/eth0/rp_filter") == 2

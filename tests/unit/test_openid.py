@@ -104,7 +104,7 @@ def test_who_is_in_the_list_signs_in_with_the_companys_account(tmp_path: Path, m
             company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
             back = f"/openid?state={company.begun['state']}&code=right"
             assert await site.browse("GET", back) == (303, "/nodes/node2?x=1")
-            assert "control may look, drain" in (await site.browse("GET", "/"))[1]
+            assert "control may view, drain" in (await site.browse("GET", "/"))[1]
 
             company.name = "stranger"
             _, away = await site.browse("GET", "/openid")

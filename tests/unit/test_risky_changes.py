@@ -133,7 +133,7 @@ def test_nobody_asks_for_locks_until_the_first_ones_have_run_out(
 
 def test_no_voters_that_could_not_take_the_change_back(tmp_path: Path) -> None:
     cluster = without_node1(tmp_path)
-    with pytest.raises(Refused, match=r"without node1, .* no majority of the new voters"):
+    with pytest.raises(Refused, match=r"without node1, .* not a majority of the new voters"):
         edit(cluster, "[farm]\n", '[farm]\nvoters = ["node1", "node2"]\n')
     assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node0", "node2"]\n') == 1
 

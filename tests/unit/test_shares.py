@@ -195,4 +195,4 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
     shares = ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *said, **_: told.append(said), lambda *_: None)
     for serves in (True, False, True):  # At first farmd finds it running.
         shares.want(replace(DATABASE, name="guest"), serves, "", is_ordered=False)
-    assert told == [("guest", "module.share", "is well")]
+    assert told == [("guest", "module.share", "is healthy")]

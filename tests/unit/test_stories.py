@@ -49,7 +49,9 @@ KILLED = [
     event(8, 101, "module.share", "web gives away", module="web", cause="nginx was killed by SIGKILL", serves=False),
     event(9, 120, "share.given", "node1 gives its clients of web to node2", member=0, group="web", to=[1, 2]),
     event(10, 600, "module.state", "web is UP (Ready)", module="web"),
-    event(11, 610, "module.share", "web takes its share", module="web", cause="the application is well", serves=True),
+    event(
+        11, 610, "module.share", "web takes its share", module="web", cause="the application is healthy", serves=True
+    ),
 ]
 
 
@@ -79,7 +81,7 @@ def test_a_dead_application_has_one_story_that_begins_with_its_cause() -> None:
     assert draft.ident == "node1-7"
     assert told.text == (
         "web on node1 was restarted, because nginx was killed by SIGKILL. node2 and node3 served its clients after "
-        "19 ms. It was well again after 0.51 s."
+        "19 ms. It was healthy again after 0.51 s."
     )
     assert (told.waited_ms, told.needs_help) == (19, False)
 
@@ -116,7 +118,7 @@ def test_a_first_bad_look_and_the_restart_seconds_later_are_one_story() -> None:
     later = [
         event(8, 12_000, "module.restart", **silent),
         event(9, 14_000, "module.state", module="web"),
-        event(10, 14_100, "module.share", module="web", cause="the application is well", serves=True),
+        event(10, 14_100, "module.share", module="web", cause="the application is healthy", serves=True),
     ]
     for one, moment in zip(later, moments_of("node1", later, NAMES), strict=True):
         book.hear(one["id"], moment)
@@ -128,9 +130,9 @@ def test_what_a_module_did_minutes_later_is_not_in_a_story_that_is_told_anew(tmp
     """Another node is asked late, and says that it had lost this one."""
     own = [
         event(7, 0, "module.restart", module="web", cause="nginx was killed by SIGKILL"),
-        event(8, 900, "module.share", module="web", cause="the application is well", serves=True),
+        event(8, 900, "module.share", module="web", cause="the application is healthy", serves=True),
         event(9, 40_000, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
-        event(10, 50_000, "module.share", module="web", cause="the application is well", serves=True),
+        event(10, 50_000, "module.share", module="web", cause="the application is healthy", serves=True),
     ]
     began_ms = utc_ms(own[0]["at"])
     said = {"events": [event(3, 100, "member.failed", member=0)], "now_ms": storydesk._now_ms(), "up_since_ms": 0}
@@ -141,12 +143,12 @@ def test_what_a_module_did_minutes_later_is_not_in_a_story_that_is_told_anew(tmp
     daemon.events.during.return_value = own
     draft = Draft("node1-7", "web", ("node1",), began_ms, began_ms + 900, False, "module.restart", is_over=True)
     story = asyncio.run(StoryDesk(farms.config(tmp_path), daemon, nodes)._compose(draft))
-    assert story["text"].endswith("It was well again after 0.9 s.")
+    assert story["text"].endswith("It was healthy again after 0.9 s.")
 
 
 def test_that_an_application_is_well_is_no_cause() -> None:
     """It was back for a moment, and fell again."""
-    well = event(6, 99, "module.share", module="web", cause="the application is well", serves=True)
+    well = event(6, 99, "module.share", module="web", cause="the application is healthy", serves=True)
     _, moments = hear("node1", [well, *KILLED])
     draft = Draft("node1-6", "web", ("node1",), moments[0].at_ms, moments[0].at_ms, ordered=False)
 
@@ -238,7 +240,7 @@ def test_a_lost_nodes_story_says_what_the_node_itself_tells_later(confession: li
     told = tell(draft, moments)
 
     assert told.text == (
-        f"{why}, so node2 took its clients over after 0.48 s. About 121 connections had to be made anew. "
+        f"{why}, so node2 took its clients over after 0.48 s. About 121 connections had to be reopened. "
         "3 new clients waited up to 0.48 s."
     )
     assert [ms for ms, _ in told.budget] == [412, 60, 8]
@@ -266,9 +268,9 @@ def test_a_dead_application_that_is_no_module_says_what_it_served_and_who_served
 
     what = "nothing on node2 listened on www and www6. node1 and node3 served its clients after 11 ms. "
     told = tell(draft, sorted(moments, key=lambda one: one.at_ms))
-    assert (told.text, told.needs_help) == (f"{what}It is not well yet: see `farmctl status`.", True)
+    assert (told.text, told.needs_help) == (f"{what}It is not healthy yet: see `farmctl status`.", True)
     told = tell(draft, [*sorted(moments, key=lambda one: one.at_ms), *moments_of("node2", back[1:], NAMES)])
-    assert (told.text, told.waited_ms) == (f"{what}It was well again after 19 s.", 11)
+    assert (told.text, told.waited_ms) == (f"{what}It was healthy again after 19 s.", 11)
 
 
 def test_a_story_stops_asking_for_help_when_its_rule_is_deleted() -> None:
@@ -330,7 +332,7 @@ def test_the_story_of_a_dead_service_is_over_when_it_is_back() -> None:
 def test_a_farmd_that_was_restarted_meanwhile_says_how_long_a_service_was_gone() -> None:
     lost = event(1, 0, "service.lost", "nothing listens on 10.77.0.100:80/tcp any more", rule="web")
     book, moments = hear("node2", [lost, event(2, 1, "service.back", "somebody listens", rule="web", gone_ms=5020)])
-    assert tell(book.drafts[0], moments).text.endswith("It was well again after 5 s.")
+    assert tell(book.drafts[0], moments).text.endswith("It was healthy again after 5 s.")
 
 
 def test_only_the_first_node_that_is_left_tells_of_a_lost_one() -> None:
@@ -352,7 +354,7 @@ def test_a_module_that_waits_for_another_one_says_what_happened_to_that() -> Non
 
     assert tell(draft, moments).text == (
         "web on node1 was stopped and waits, because module db is STOP (NotReady) (the disk is full). "
-        "It starts by itself when that is mended."
+        "It starts by itself when that is fixed."
     )
 
 
@@ -370,9 +372,9 @@ def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
     told = tell(draft, moments)
     assert told.text == "shopdb moved to node2, because node1 lost power or was rebooted. Clients waited 0.87 s."
     assert told.budget == (
-        (500, "Be certain that nobody else runs it"),
+        (500, "Make sure that nobody else runs it"),
         (270, "Start it"),
-        (100, "See that it is well"),
+        (100, "Check that it is healthy"),
     )
 
     wanted = [event(1, 1000, "module.stop_requested", module="shopdb", by="ops")]
@@ -651,7 +653,7 @@ def test_orders_do_not_push_a_failure_out_of_the_status(tmp_path: Path) -> None:
 def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bad, well = "web on node1 was restarted, because nginx 1.2 died.", "It was well again after 9 s."
+    bad, well = "web on node1 was restarted, because nginx 1.2 died.", "It was healthy again after 9 s."
     sent: list[str] = []
 
     def take(_: Notify, __: str, story: StoryData) -> list[FarmError]:
@@ -673,7 +675,7 @@ def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
             await desk._write(draft)
         return list(sent)
 
-    ill = f"{bad} It is not well yet."
+    ill = f"{bad} It is not healthy yet."
     assert asyncio.run(write("web", [ill, ill, f"{bad} {well}"])) == [ill, f"web on node1: {well}"]
     worse = "web on node1 was stopped for good, because nginx 1.2 died."
     assert asyncio.run(write("web", [ill, worse])) == [ill, worse]
@@ -697,7 +699,9 @@ def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monk
         assert desk._kept() == [told]
 
 
-@pytest.mark.parametrize("end", ["It is not well yet: see `farmctl status`.", "It does not serve there yet: see it."])
+@pytest.mark.parametrize(
+    "end", ["It is not healthy yet: see `farmctl status`.", "It does not serve there yet: see it."]
+)
 def test_a_story_that_a_power_cut_has_broken_off_is_past(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
@@ -852,7 +856,7 @@ def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
 )
 def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound(first: EventData) -> None:
     book, moments = hear("node1", [first, event(2, 20, "mirror.process.lost", mirror="web", cause="x"), *KILLED])
-    assert "It was well again after at least " in tell(book.drafts[0], moments).text
+    assert "It was healthy again after at least " in tell(book.drafts[0], moments).text
     book, theirs = hear("node2", TAKEN_AGAIN)
     told = tell(book.drafts[0], [*moments[:4], *theirs])
     assert told.text.endswith(f"node1 gave it up: {first['data']['cause']}. Clients waited at least 6.9 s.")

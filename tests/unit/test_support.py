@@ -52,7 +52,7 @@ def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Pat
     class Nodes:
         async def call_all(self, method: str, path: str, *, within_s: float) -> dict[str, Answer[Any] | FarmError]:
             assert (method, path) == ("GET", "/v1/support/here")
-            node1: Answer[Any] = Answer({"status.txt": "all is well\n"}, "node1", "", (), {})
+            node1: Answer[Any] = Answer({"status.txt": "everything is fine\n"}, "node1", "", (), {})
             return {"node1": node1, "node2": FarmError("node2", "it is silent", "Look there")}
 
     desk = SupportDesk(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", cast(ClusterNodes, Nodes()))
@@ -61,7 +61,7 @@ def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Pat
     assert made["nodes"] == ["node1", "node2"]
     assert made["silent"] == ["node2: it is silent. Look there"]
     found = texts(b64decode(made["file"]))
-    assert found == {"node1/status.txt": "all is well\n", "node2/error.txt": "node2: it is silent. Look there\n"}
+    assert found == {"node1/status.txt": "everything is fine\n", "node2/error.txt": "node2: it is silent. Look there\n"}
 
 
 def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -164,8 +164,8 @@ def test_a_kernel_that_hides_its_symbols_is_an_error() -> None:
 @pytest.mark.parametrize(
     ("arguments", "sentence"),
     [
-        (["--client", "nobody"], "--client nobody: it is no address and no network."),
-        (["--vip", "10.0.0.0/8"], "--vip 10.0.0.0/8: it is no address."),
+        (["--client", "nobody"], "--client nobody: it is neither an address nor a network."),
+        (["--vip", "10.0.0.0/8"], "--vip 10.0.0.0/8: it is not an address."),
         (["--verdict", "maybe"], "--verdict maybe: there is no such verdict. Write one of pass, drop, tx."),
     ],
 )

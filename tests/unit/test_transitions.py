@@ -7,7 +7,7 @@ import random
 from enum import Enum
 from itertools import pairwise
 
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import MustCompareAll
 from farmd.mirror.resync.steps import AFTER_FAILURE, STEP_TRANSITIONS, resync_steps
 from farmd.model.nodes import Power
 from farmd.model.transitions import ANY, BEGIN, Transitions
@@ -45,7 +45,7 @@ def test_the_steps_of_a_resync_follow_each_other_as_their_table_says() -> None:
         try:
             for step in resync_steps(Chance(seed)):
                 steps += [step]
-        except LogWrong:
+        except MustCompareAll:
             steps += AFTER_FAILURE
         ways |= {(BEGIN, steps[0]), *(way for way in pairwise(steps) if way[0] is not way[1])}
 

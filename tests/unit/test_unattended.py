@@ -299,7 +299,7 @@ def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daemon_run
         tell.assert_not_called()
         macs["eth0"] = b"third!"
         watch._look_again()
-        assert "eth0 has another MAC address" in tell.call_args.args[0].text
+        assert "eth0 has a different MAC address" in tell.call_args.args[0].text
 
     asyncio.run(scene())
 

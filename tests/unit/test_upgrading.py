@@ -112,7 +112,7 @@ def test_only_a_package_of_farmd_is_installed(tmp_path: Path, monkeypatch: pytes
         control = f"Package: {name}\nVersion: 2\nArchitecture: all\nMaintainer: x <x@y>\nDescription: x\n"
         (tmp_path / "tree" / "DEBIAN" / "control").write_text(control)
         subprocess.run(["dpkg-deb", "--build", tmp_path / "tree", coming], check=True, capture_output=True)
-    cause = "farmd was not installed from its package here" if name == "farmd" else "no package of farmd"
+    cause = "farmd was not installed from its package here" if name == "farmd" else "not a farmd package"
 
     with pytest.raises(Refused, match=cause):
         asyncio.run(part._check())

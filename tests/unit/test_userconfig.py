@@ -168,7 +168,7 @@ def test_two_packages_for_mirrors_stand_side_by_side_in_a_farm_of_three(tmp_path
 
     pairs = [module.pair for module in farmfile.load(farm_toml).modules if module.pair]
     assert [(pair.nodes, pair.port) for pair in pairs] == [(("node1", "node2"), 7800), (("node1", "node2"), 7801)]
-    with pytest.raises(ConfigError, match="no port"):
+    with pytest.raises(ConfigError, match="not a port"):
         read(MIRROR, MIRROR_PORT="70000")
     with pytest.raises(ConfigError, match="two nodes"):
         read(MIRROR, NODES="node1")
@@ -177,7 +177,7 @@ def test_two_packages_for_mirrors_stand_side_by_side_in_a_farm_of_three(tmp_path
 @pytest.mark.parametrize(
     ("old", "new", "line", "cause"),
     [
-        ("srv/db", "", 9, "is no directory"),
+        ("srv/db", "", 9, "is not a directory"),
         (".*\\.tmp$", "(a|b)+", 10, "is more than an ending"),
         ("postmaster.pid", "../etc", 10, "name nothing below"),
         ('async="second"', 'syncat="0 3 * * *"', 9, "not at certain hours"),
@@ -199,19 +199,19 @@ def test_a_mistake_in_a_mirror_has_its_place(old: str, new: str, line: int, caus
         ("<!DOCTYPE safe>", '<!DOCTYPE safe SYSTEM "file:///etc/passwd">', 1, "definitions of its own"),
         ('<farm><lan name="default"/></farm>', "<frm/>", 7, "cannot have <frm>"),
         ('maxloop="5"', 'maxlop="5"', 6, 'no attribute "maxlop"'),
-        ('maxloop="5"', 'maxloop="x"', 6, "is no number from 0 to 1000"),
+        ('maxloop="5"', 'maxloop="x"', 6, "is not a number from 0 to 1000"),
         ('maxloop="5"', 'automatic_reboot="on"', 6, "farmd never reboots a server"),
         ('mode="farm"', 'mode="mirror"', 6, "nothing says which directories"),
         ('mode="farm"', 'mode="frm"', 6, 'mode="frm"'),
-        ('port="53"', 'port="0"', 15, "is no number from 1 to 65535"),
+        ('port="53"', 'port="0"', 15, "is not a number from 1 to 65535"),
         ('filter="on_ipid"', 'filter="on_moon"', 15, 'filter="on_moon"'),
-        ('addr="192.0.2.254"', 'addr="gateway"', 24, "is no IP address"),
+        ('addr="192.0.2.254"', 'addr="gateway"', 24, "is not an IP address"),
         ("== down && ping", "= down && ping", 28, "no == or !="),
         ("</safe>", "</save>", 31, "this is not XML"),
         ("%PORT%", "%PROT%", 14, 'there is no macro "PROT"'),
         ("<user ", "<vhost/><user ", 19, "another host name"),
         ('<var name="SERVICES" ', "<var ", 19, "a <var> has no name"),
-        ('power="3"', 'power="4096"', 13, "is no number from 0 to 255"),
+        ('power="3"', 'power="4096"', 13, "is not a number from 0 to 255"),
         ('action="restart"', 'action="mine"', 20, 'action="mine"'),
         ("if (tcp.web", "if (remote.web", 28, "which only modules of mode mirror have"),
     ],
@@ -309,12 +309,12 @@ def test_links_bombs_and_garbage_are_refused(tmp_path: Path) -> None:
     }
     garbage = tmp_path / "garbage.safe"
     garbage.write_bytes(b"not a zip file")
-    refused["no zip file"] = garbage
+    refused["not a zip file"] = garbage
     damaged = package(tmp_path / "damaged.safe", {"conf/userconfig.xml": SHOP})
     content = bytearray(damaged.read_bytes())
     content[60:90] = b"\xff" * 30
     damaged.write_bytes(content)
-    refused["no zip file: Error"] = damaged
+    refused["not a zip file: Error"] = damaged
     refused["cannot be unpacked"] = package(tmp_path / "two.safe", {"bin": "a file", "bin/start_both": "in a folder"})
     for number, (cause, source) in enumerate(refused.items()):
         with pytest.raises(ConfigError, match=cause):

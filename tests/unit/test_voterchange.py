@@ -49,7 +49,7 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
         "the voters of farm.toml are not in force: the farm still needs a majority of (node1), "
         "because the new list has not been written on node3"
     ]
-    assert late["problems"][0]["next_step"].startswith("Mend what `farmctl status` and `farmctl events` say on node3")
+    assert late["problems"][0]["next_step"].startswith("Fix what `farmctl status` and `farmctl events` say on node3")
 
 
 @pytest.mark.parametrize("late", [(), (2,)])

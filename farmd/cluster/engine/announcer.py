@@ -78,7 +78,7 @@ class Announcer:
             self.announce()
 
     def move(self, before: EngineConfig | None, now: EngineConfig) -> None:
-        """Another configuration is in force. The core says when neighbours shall hear of it.
+        """Another configuration is in force. The core says when neighbours should hear of it.
 
         If both configurations have the same virtual MAC, the VIPs stay where they are: that may be the spare MAC.
         """

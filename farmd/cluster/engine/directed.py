@@ -6,7 +6,7 @@ put `directed` in force. An engine never stops this again: after a change to ano
 to one node only.
 
 Nodes tell each other their MAC addresses themselves, once a second and at once to a node whose own have changed. (The
-first message of a node that has just started is not believed until it has shown that it is no replay.) The
+first message of a node that has just started is not believed until it has shown that it is not a replay.) The
 kernel's neighbour table would know them too, but only on links that carry heartbeats, and after a NIC was replaced it
 believes in the old one for half a minute.
 """

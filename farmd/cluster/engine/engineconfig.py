@@ -17,9 +17,9 @@ from farmd.model.rules import Affinity, Protocol, Rule
 from farmd.model.view import ConfigId, weights_table
 
 UNWRITTEN = "voters.unwritten"
-"""An event that is not for people: the daemon shall ask for `unwritten`, write it to the disk, and say `written`."""
+"""An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""
 VOTE_WANTED = "vote.wanted"
-"""An event that is not for people: the daemon shall ask for `vote`, which says whether the third vote is wanted."""
+"""An event that is not for people: the daemon should ask for `vote`, which says whether the third vote is wanted."""
 
 
 @dataclass(frozen=True, slots=True)

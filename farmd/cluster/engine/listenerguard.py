@@ -190,5 +190,5 @@ class ListenerGuard:
 
 
 def _service(rule: Rule) -> tuple[Address, Protocol, range]:
-    """What stays the same when rules are numbered anew."""
+    """What stays the same when rules are renumbered."""
     return rule.vip, rule.protocol, rule.ports

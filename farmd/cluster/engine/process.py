@@ -157,7 +157,7 @@ class Engine:
         self._warnings = go_realtime()
         for warning in self._warnings:
             log(self._config.me.name, "engine.slow", warning)
-        if not self._is_heir:  # Its start is no stall: it had no lease to keep. But what has come meanwhile is old.
+        if not self._is_heir:  # Its start is not a stall: it had no lease to keep. But what has come meanwhile is old.
             self._transport.drop_backlog()
             self._alive_ns = boot_ns()
         self._wake()

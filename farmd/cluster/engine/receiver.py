@@ -160,7 +160,7 @@ class Receiver:
         return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
 
     def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[str, ...]:
-        """What the administrator has to mend."""
+        """What the administrator has to fix."""
         now_ns = boot_ns()
         recent = (text for text, at_ns in self._warnings.items() if at_ns > now_ns - _REMEMBER_NS)
         heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
@@ -177,12 +177,12 @@ class Receiver:
             raise PeerError("the membership engine", cause, "Nothing to do: another engine starts")
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):
             text = f"{self._name(sender)} ({source[0]}), or somebody with its address, uses another farm.key"
-            step = "If that stays so, copy the right file over the wrong one, and run `farmctl reload` there"
+            step = "If this persists, copy the right file over the wrong one, and run `farmctl reload` there"
             warning = f"{text}: it is ignored. {step}"
             self._warnings[warning], self._suspects[warning] = boot_ns(), sender
         if dropped.reason is DropReason.MISNUMBERED:
             number = sender_of(datagram)
             whose = listed([self._name(node) for node in self._transport.nodes_at(source)])
             text = f"{whose} ({source[0]}), or somebody with its address, sends as member number {number}"
-            step = "If that stays so, compare the numbers of the members in farm.toml on all servers"
+            step = "If this persists, compare the numbers of the members in farm.toml on all servers"
             self._warnings[f"{text}, which is {self._name(number)} here: it is ignored. {step}"] = boot_ns()

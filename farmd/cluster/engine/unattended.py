@@ -2,7 +2,7 @@
 """What an engine does when its daemon is gone for good, or hangs: nodes that are better off take its new clients.
 
 Its connections get a minute to end. Then the node leaves the farm, because otherwise each change of the configuration
-would wait for it. But the node stays, and votes, while the nodes that have a daemon are no majority. Otherwise two
+would wait for it. But the node stays, and votes, while the nodes that have a daemon are not a majority. Otherwise two
 servers whose daemons do not start would leave, and a healthy third server would lose its majority. The node also stays
 if it has a database's clients: only a daemon can hand the data over. If a daemon comes back, the node serves on as
 before.
@@ -10,7 +10,7 @@ before.
 Connections that NAT passes on go on meanwhile, too: a deputy looks at them in the daemon's place.
 
 Only a daemon puts a VIP back on this host. So if a VIP vanishes meanwhile, the engine does not wait for the daemon.
-The same holds if an interface loses its filter or gets another MAC address: only a daemon mends that.
+The same holds if an interface loses its filter or gets another MAC address: only a daemon fixes that.
 A daemon that talks may still be unable to look, as when it has no descriptors. So the engine always looks itself.
 
 Only a daemon undoes a change that nobody has confirmed. If it is late with that, the node steps aside (`lateundo`).
@@ -56,7 +56,7 @@ _LOOK_S = 1.0
 _MOST_ASKED = 64
 """VIPs in one look, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
 _MEND_LOOKS = 5
-"""A daemon that is well puts a VIP back within a second, or says itself that it cannot."""
+"""A daemon that is healthy puts a VIP back within a second, or says itself that it cannot."""
 _SILENT = SILENT | {MemberState.UNHEARD}
 _NO_FILTER = FilterControls()
 
@@ -188,7 +188,7 @@ class Unattended:
         if self._server.is_called:
             self._macs = macs
         elif self._is_alone and (changed := [name for name, mac in macs.items() if self._macs.get(name, mac) != mac]):
-            self._begin(f", and {changed[0]} has another MAC address")
+            self._begin(f", and {changed[0]} has a different MAC address")
 
     def _miss_filter(self) -> None:
         for name in self._places.interfaces:

@@ -101,7 +101,7 @@ def _is_answered(key: RequestId, last: RequestId | None) -> bool:
 def _is_from_current_engine(state: State, key: RequestId) -> bool:
     """Whether the engine that sent request `key` has adopted our view.
 
-    If so, the request is no late message of an earlier engine of that node.
+    If so, the request is not a late message of an earlier engine of that node.
     """
     if key.node == state.me:
         return key.boot == state.boot
@@ -171,7 +171,7 @@ class Inbox:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
 
     def put(self, now_ns: int, ask: Ask) -> None:
-        """Add a request. A repeated request keeps its place, and its lifetime begins anew."""
+        """Add a request. A repeated request keeps its place, and its lifetime starts over."""
         self._asks = {key: one for key, one in self._asks.items() if now_ns - one[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
 
@@ -240,7 +240,7 @@ def _has_proposer(state: State, now_ns: int) -> bool:
 
 def _is_done(state: State, ask: Ask) -> bool:
     """Whether the adopted view, which has started, has carried out our request."""
-    if isinstance(ask.request, Leave):  # A node that is no member needs no view to leave.
+    if isinstance(ask.request, Leave):  # A node that is not a member needs no view to leave.
         return carried_out(state.view, state.me, ask.request)
     return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_configured(state, ask)
 

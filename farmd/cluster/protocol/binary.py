@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class WireError(ValueError):
-    """Bytes that are no message of ours."""
+    """Bytes that are not a message of ours."""
 
 
 class Reader:

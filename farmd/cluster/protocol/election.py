@@ -34,7 +34,7 @@ from farmd.model.view import NO_BALLOT, NO_ROLL, Ballot, Roll, View, successor
 _PATIENCE = 3
 """After this many failed attempts the proposer no longer waits for every node that it hears to write a new roll."""
 _CALM_PATIENCE_NS = 600_000_000_000
-"""How long the proposer waits for those disks while all is well. Every farmd may still be starting, and a node without
+"""How long the proposer waits for those disks if all is fine. Every farmd may still be starting, and a node without
 the roll delays all leases. An engine that has lost its farmd for good leaves the farm much sooner."""
 
 
@@ -180,7 +180,7 @@ class Election:
         self._resend_ns = now_ns
 
     def _is_good(self) -> bool:
-        """Whether we may ask with the same ballot again. A voter that has refused a ballot refuses it for ever."""
+        """Whether we may ask with the same ballot again. A voter that has refused a ballot refuses it forever."""
         state, ballot = self._state, self._ballot
         return ballot == state.reserved > max(state.view.ballot, self._outbid) and ballot.counter >= state.top_counter
 
@@ -244,7 +244,7 @@ class Election:
         state.peers[sender].disk = reply.roll
         if reply.roll is not None:
             self._latest = max(self._latest, reply.roll.since)
-            # A voter that wrote the roll we ask for is no refuser, unless it had a stray roll before: then it stays
+            # A voter that wrote the roll we ask for is not a refuser, unless it had a stray roll before: then it stays
             # listed, so that our roll is still proposed.
             if state.roll.covers(reply.roll) or (reply.roll == self._roll and sender not in self._refusers):
                 self._refusers.pop(sender, None)
@@ -314,7 +314,7 @@ class Election:
         plan = next_view(state, now_ns, wishes, self._poll)
         view = state.view
         if self._roll != view.roll and state.opened and plan.members >= view.members and state.has_config:
-            plan = unchanged(state)  # The farm serves: no bucket shall wait for disks.
+            plan = unchanged(state)  # The farm serves: no bucket should wait for disks.
         if plan.config_id not in state.configs:
             self._pause(now_ns)  # A node with that configuration will propose, or soon no change is needed.
         elif plan.not_before_ns > now_ns:

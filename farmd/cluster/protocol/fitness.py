@@ -123,7 +123,7 @@ def _counts_alike(state: State, node: NodeId) -> bool:
 def _burdens(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
     """The burden of each node. A node that we do not hear or understand keeps the state that the view gives it.
 
-    Otherwise a voter that hears the node and a voter that does not would replace each other's views for ever.
+    Otherwise a voter that hears the node and a voter that does not would replace each other's views forever.
     """
     before = state.view.hindered[group] if state.view.hindered else frozenset()
     heard = (node for node in nodes if state.hears(now_ns, node) and _counts_alike(state, node))

@@ -10,7 +10,7 @@ from typing import Self
 from farmd.config.farmconfig import Timing
 
 _FORGIVEN_AFTER = 10
-"""A failure is forgotten after so many of the longest hold-downs."""
+"""A failure is forgotten after this many of the longest hold-downs."""
 
 
 class HoldDown:

@@ -317,7 +317,7 @@ def _read_propose(reader: Reader) -> Propose:
 def _read_macs(reader: Reader) -> Macs:
     packed = reader.rest()
     if len(packed) % _MAC_BYTES or len(packed) > _MAX_MACS * _MAC_BYTES:
-        raise WireError(f"{len(packed)} bytes are no MAC addresses")
+        raise WireError(f"{len(packed)} bytes are not MAC addresses")
     return Macs(tuple(packed[at : at + _MAC_BYTES] for at in range(0, len(packed), _MAC_BYTES)))
 
 

@@ -29,7 +29,7 @@ def inflate(data: bytes, record: int, most: int = MAX_GROUPS) -> list[bytes]:
     except zlib.error as error:
         raise WireError(f"cannot be unpacked: {error}") from error
     if not engine.eof or not plain or len(plain) % record or len(plain) > record * most:
-        raise WireError(f"{len(plain)} bytes are no whole number of groups")
+        raise WireError(f"{len(plain)} bytes are not a whole number of groups")
     return [plain[at : at + record] for at in range(0, len(plain), record)]
 
 

@@ -94,7 +94,7 @@ class Peer:
         return True
 
     def in_contact(self, now_ns: int, gap_ns: int) -> None:
-        """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time anew."""
+        """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time again."""
         if now_ns - self.mutual_ns > gap_ns:
             self.steady_ns = now_ns
             self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else now_ns

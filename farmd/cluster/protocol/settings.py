@@ -20,7 +20,7 @@ RESTART_MARGIN_NS = 50_000_000
 
 @dataclass(frozen=True, slots=True)
 class Orders:
-    """The drains and weights of the last view that this node knew. A farm that starts anew keeps them."""
+    """The drains and weights of the last view that this node knew. A farm that starts over keeps them."""
 
     drained: frozenset[NodeId] = frozenset()
     weights: tuple[bytes, ...] = ()

@@ -39,7 +39,7 @@ class ConfigStatus(NamedTuple):
     voters: frozenset[NodeId]
     """All nodes that may be needed for a majority."""
     unwritten: Roll | None
-    """What shall be written to the disk."""
+    """What should be written to the disk."""
 
 
 @dataclass(slots=True, eq=False)
@@ -204,7 +204,7 @@ class State:
         return self.disk is not None and self.disk.quorum({self.me})
 
     def beside(self, now_ns: int) -> frozenset[NodeId]:
-        """Peers that serve outside of our view: a person told this node to decide alone, although they were well."""
+        """Peers that serve outside of our view: a person told this node to decide alone, although they were healthy."""
         if not self.decides_alone:
             return frozenset()
         return frozenset(
@@ -362,7 +362,7 @@ class State:
         return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
 
     def outvotes(self, now_ns: int) -> bool:
-        """Whether our farm.toml shall come into force though it names no member of the view: most voters have it.
+        """Whether our farm.toml should come into force though it names no member of the view: most voters have it.
 
         The members are servers that were removed and run on. They never get that file, and they let in no node that
         lacks theirs.
@@ -375,7 +375,7 @@ class State:
         return not nodes & self.view.members and bool(nodes & alike) and self.roll.quorum(alike)
 
     def _can_plan(self, now_ns: int) -> bool:
-        """We have the configuration in force or a ready successor. Otherwise a live peer that has it shall lead."""
+        """We have the configuration in force or a ready successor. Otherwise a live peer that has it should lead."""
         config_id = self.view.config_id
         if not self.configs:
             return False

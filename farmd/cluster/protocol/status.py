@@ -124,7 +124,7 @@ def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
 
 
 def _present(state: State, now_ns: int, peer: Peer) -> bool:
-    """Heard within a promise's length; a shorter silence is no failure."""
+    """Heard within a promise's length; a shorter silence is not a failure."""
     return not peer.left and now_ns - peer.heard_ns <= state.promise_ns
 
 

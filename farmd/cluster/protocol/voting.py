@@ -15,7 +15,7 @@ from farmd.model.view import NO_BALLOT, Ballot
 def support(state: State, now_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
     """Rule 2. The first echo under a view is sent at once, because the node may be waiting for it to open.
 
-    A restarted engine that is no heir gets no promise until our promises to the earlier engine are over. Both engines
+    A restarted engine that is not an heir gets no promise until our promises to the earlier engine end. Both engines
     may be running, on two servers of which one is a clone of the other.
     """
     line = heartbeat.line or heartbeat.boot
@@ -46,7 +46,7 @@ def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> N
 
 def reply(state: State, now_ns: int, to: NodeId, ballot: Ballot, *, granted: bool) -> None:
     """Tell a proposer whether we agree, with our ballots, our remaining promises and the roll on our disk."""
-    # A view that one node made alone binds nobody: the proposer shall not fetch it and close everything for it.
+    # A view that one node made alone binds nobody: the proposer must not fetch it and close everything for it.
     adopted = NO_BALLOT if state.alone else state.view.ballot
     highest = max(state.reserved, state.view.ballot)
     remaining = state.promises.remaining(now_ns)

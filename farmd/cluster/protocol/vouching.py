@@ -16,7 +16,7 @@ from farmd.cluster.protocol.state import State
 
 
 def note_vouching(state: State, now_ns: int, request: Request) -> bool:
-    """Whether `request` vouches for a group anew. Without a lease it cannot: another node may be taking over now."""
+    """Whether `request` newly vouches for a group. Without a lease it cannot: another node may be taking over now."""
     if not isinstance(request, SetWeight) or request.node != state.me or not request.weight:
         return False
     if request.group is None or request.group not in state.settings.fenced or state.lease.deadline_ns <= now_ns:

@@ -33,7 +33,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Some clients of a farm get no answer.
-          description: '{{ $value }} buckets of group {{ $labels.group }} in farm {{ $labels.farm }} have no node, so their clients get no answer. The nodes are drained, unwell, or have weight 0. `farmctl status` says which.'
+          description: '{{ $value }} buckets of group {{ $labels.group }} in farm {{ $labels.farm }} have no node, so their clients get no answer. The nodes are drained, unhealthy, or have weight 0. `farmctl status` says which.'
 
       - alert: FarmVipConflict
         expr: |
@@ -238,7 +238,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: One node does not serve an application.
-          description: Module {{ $labels.module }} is not well on {{ $labels.node }} of farm {{ $labels.farm }}. `farmctl module show {{ $labels.module }}` says what is wrong there.
+          description: Module {{ $labels.module }} is not healthy on {{ $labels.node }} of farm {{ $labels.farm }}. `farmctl module show {{ $labels.module }}` says what is wrong there.
 
       - alert: FarmCheckFails
         expr: max by (farm, node, module, resource) (farm_check_up) == 0 and on (farm, node, module) farm_module_serving == 1

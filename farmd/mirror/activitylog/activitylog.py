@@ -250,7 +250,7 @@ class ActivityLog:
 
         An extent that was hot when the peer was lost keeps its coarse mark until a resync has compared it.
 
-        Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent anew
+        Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent again
         afterwards. While the peer is attached this method does nothing. A change may then be only in the two page
         caches, so its mark must stay until `checkpointed`.
         """

@@ -148,7 +148,7 @@ def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
     names = [value for kind, value in known if kind == "DNS"]
     if not set(wanted) & set(names):
         cause = f"its certificate is for {', '.join(map(str, names)) or 'nobody'}, not for {' or '.join(wanted)}"
-        raise PeerError("the peer", cause, "See that each node has its own folder of keys")
+        raise PeerError("the peer", cause, "Make sure that each node has its own folder of keys")
 
 
 def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:

@@ -124,12 +124,12 @@ class MirrorPeer:
         else:
             self.drop(why)
 
-    async def _follow(self, control: Control) -> None:
-        """Take messages from a new control connection until it ends."""
+    async def _run_session(self, control: Control) -> None:
+        """Replace the current control connection with `control`, and handle its messages until it ends."""
         if self.barred:  # `barred` may have been set since the greeting
             control.close(self.barred)
             return
-        self.drop("the peer connected anew")
+        self.drop("the peer reconnected")
         self.control = control
         self.session += 1
         self._post(on.PeerConnected(self.session))
@@ -161,11 +161,11 @@ class MirrorPeer:
             began = time.monotonic()
             try:
                 sock = await self.call(ConnectionKind.CONTROL, 0)
-                await self._follow(await self._secured(sock, server=False))
+                await self._run_session(await self._secured(sock, server=False))
             except PeerError as error:
                 self.trouble = str(error)
             except ssl.SSLError as error:
-                step = "See that both nodes have keys from the same run of `farmctl mirror keygen`"
+                step = "Make sure that both nodes have keys from the same run of `farmctl mirror keygen`"
                 self.trouble = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
                 cause = f"it does not accept this node's connection ({reason(error, 'it does not say why')})"
@@ -189,7 +189,7 @@ class MirrorPeer:
         except (OSError, TimeoutError) as error:
             sock.close()
             cause = f"it cannot be reached ({reason(error, 'timed out')})"
-            step = "See that it runs, and that no firewall blocks this port"
+            step = "Make sure that it runs, and that no firewall blocks this port"
             raise PeerError(f"peer {self.config.peer}", cause, step) from error
         return sock
 
@@ -252,7 +252,7 @@ class MirrorPeer:
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:
-                self._tasks.start(self._follow(await self._secured(sock, server=True)))
+                self._tasks.start(self._run_session(await self._secured(sock, server=True)))
             else:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
@@ -290,7 +290,7 @@ class MirrorPeer:
 def _keep_alive(sock: socket.socket, every_s: float) -> None:
     """Let the kernel probe an idle connection, and end it when the probes get no answer.
 
-    A resync waits for the peer's disk without a time limit. It would wait for ever if a firewall forgot its connection.
+    A resync waits for the peer's disk without a time limit. It would wait forever if a firewall forgot its connection.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):

@@ -54,7 +54,7 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
         tls = context.wrap_socket(sock, server_side=server, server_hostname=None if server else peer)
     except (OSError, ssl.SSLError) as error:
         raise PeerError(
-            "the peer", f"the TLS handshake failed ({reason(error)})", "See that both nodes have keys"
+            "the peer", f"the TLS handshake failed ({reason(error)})", "Make sure that both nodes have keys"
         ) from error
     try:
         check_name(tls, peer)

@@ -35,7 +35,7 @@ _AT_EMPTY_PATH = 0x1000
 _PART_SHIFT = 16
 
 GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
-"""Errors of `open_below`: nothing is at the path any more, because a name in it is missing or is no directory now."""
+"""Errors of `open_below`: nothing is at the path any more, because a name in it is missing or is not a directory."""
 DISK_ERRORS = (errno.EIO, errno.EUCLEAN, errno.EBADMSG)
 """The disk cannot read something, or the file system finds it damaged."""
 

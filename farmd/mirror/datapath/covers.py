@@ -278,7 +278,7 @@ def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
 
 
 def remounted_read_only(config: MirrorConfig) -> list[Path]:
-    """The directories whose uppermost mount is read-only, though it is no cover."""
+    """The directories whose uppermost mount is read-only, though it is not a cover."""
     table = MountTable()
     uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
     return [each.path for each in uppermost if not each.is_writable and not _is_cover(each.mount)]
@@ -320,7 +320,7 @@ def _explained(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        step = "See that the directory is there; mirrors need root and a kernel that lets them mount"
+        step = "Make sure that the directory is there; mirrors need root and a kernel that lets them mount"
         raise FarmError(str(path), f"it cannot be covered ({error.strerror})", step) from error
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks that a replicated directory is still the one that the node's record describes.
 
-Without this check: 1. Somebody replaces the disk or makes the directory anew, and the record still says that the copy
+Without this check: 1. Somebody replaces the disk or recreates the directory, and the record still says that the copy
 is consistent. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the agent
 remembers each directory's inode number and time of birth. The file system sets both, and nobody can change them. They
 survive reboots and renames. A directory that was restored from a backup has a new identity.
@@ -128,7 +128,7 @@ def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: Dire
     step = (
         "Mount the original, or move it back; files from a backup do not count."
         f" If it is lost, run `farmctl mirror remove {folder.name} --force --json` here. If the mirror belongs to a"
-        " module, it then begins anew by itself. If not, create it again with its old --id (data.mirror in that"
+        " module, it then starts over by itself. If not, create it again with its old --id (data.mirror in that"
         " answer), and start it"
     )
     return Refused(directory, cause, step)

@@ -114,7 +114,7 @@ class Image:
         self._thaw()
 
     def _thaw(self) -> None:
-        """Undo an `fsfreeze`. A frozen ext4 would outlive its last mount, and keep its loop device for ever."""
+        """Undo an `fsfreeze`. A frozen ext4 would outlive its last mount, and keep its loop device forever."""
         with contextlib.suppress(OSError), self._root() as fd:  # EINVAL: it is not frozen
             fcntl.ioctl(fd, _FITHAW, 0)
 
@@ -163,7 +163,7 @@ class Image:
         return None
 
     def is_read_only(self) -> bool:
-        """Whether the ext4 has become read-only, as after a failed write to its journal. Mounting it anew helps."""
+        """Whether the ext4 has become read-only, as after a failed write to its journal. Mounting it again helps."""
         if not self.is_mounted():
             return False
         return any(_READ_ONLY.intersection(each.options) for each in MountTable().layers(self._directory)[-1:])
@@ -173,7 +173,7 @@ class Image:
         try:
             file = open_image(self.point / self._file.parent, os.O_RDWR | os.O_DIRECT)
         except FileNotFoundError as error:
-            step = "Put it back, or create the mirror anew with --image"
+            step = "Put it back, or create the mirror again with --image"
             raise KernelError(f"{self._directory}/{IMAGE_FILE}", "the image is not there", step) from error
         except OSError as error:
             cause = f"the image cannot be opened ({error.strerror})"
@@ -202,7 +202,9 @@ def open_image(folder: Path, flags: int) -> int:
             if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
                 return os.dup(file)
     step = "Do not mount it unless you know who made it. If it is this mirror's image, give it to root with mode 600"
-    raise KernelError(IMAGE_FILE, "it is not a regular file that only root can write", f"{step}; else move it away")
+    raise KernelError(
+        IMAGE_FILE, "it is not a regular file that only root can write", f"{step}; otherwise move it away"
+    )
 
 
 def loop_on(file: int) -> int:
@@ -230,7 +232,7 @@ def mount_device(device: str, directory: Path) -> None:
     except OSError as error:
         cause = f"the file system in it cannot be mounted ({error.strerror})"
         step = (
-            f"See the kernel's log. `e2fsck -fn` on {IMAGE_FILE} tells more and changes nothing; "
+            f"See the kernel's log. `e2fsck -fn` on {IMAGE_FILE} shows more and changes nothing; "
             "that file is in this node's copy, whose path `farmctl mirror status` names"
         )
         raise KernelError(f"{directory}/{IMAGE_FILE}", cause, step) from error

@@ -213,12 +213,13 @@ def _other_writable_mounts(
     unrelated volume at the directory's own path.
     """
     own = tables[0][1]
-    below_own = {own.location_below(each) for each in own.entries if each.path.is_relative_to(directory)} - {None}
+    # Where this process has mounts at `directory` or inside it: the directories that they are mounted on.
+    mount_points = {own.location_below(each) for each in own.entries if each.path.is_relative_to(directory)} - {None}
     for whose, table in tables:
         for entry in table.entries:
             if entry.is_writable and _inside(entry.location(entry.path), home) is not None:
                 mounted_on = table.location_below(entry)
-                is_elsewhere = mounted_on not in below_own and _inside(mounted_on, home) is None
+                is_elsewhere = mounted_on not in mount_points and _inside(mounted_on, home) is None
                 if is_elsewhere and not _contains(entry.path, ignored):
                     yield f"the mount at {entry.path}{whose}"
 

@@ -55,7 +55,7 @@ class BindMounts:
             except OSError as error:
                 for each in done:
                     _unmount(each, _DETACH)
-                step = "See that the directory is there, and with `findmnt` what is mounted"
+                step = "Make sure that the directory is there, and with `findmnt` what is mounted"
                 raise KernelError(str(path), f"it cannot be mounted ({error.strerror})", step) from error
             done.append(path)
 

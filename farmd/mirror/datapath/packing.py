@@ -122,7 +122,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
         step = (
             "If the mirror still exists on this node, remove it or its module: the image and the files both stay. "
             f"Then move either {IMAGE_FILE} or all files beside it out of the directory. "
-            "To mirror the directory again, create the mirror or add the module anew"
+            "To mirror the directory again, create the mirror or add the module again"
         )
         raise Refused(IMAGE_FILE, cause, step)
     sync_folder(backing)  # The image's name is durable before any file goes.
@@ -174,4 +174,4 @@ def _run(*words: str) -> None:
     done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
     if done.returncode:
         said = done.stderr.strip().partition("\n")[0]
-        raise KernelError("the image", f"{words[0]} failed ({said})", "Mend that; no file is lost")
+        raise KernelError("the image", f"{words[0]} failed ({said})", "Fix that; no file is lost")

@@ -37,7 +37,7 @@ def remove(folder: Path) -> bool:
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
         for each in config.directories:
-            refuse_if_cover_moved(folder, each)  # A moved cover would go on hiding the files for ever.
+            refuse_if_cover_moved(folder, each)  # A moved cover would go on hiding the files forever.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)

@@ -338,7 +338,7 @@ class Agent:
             if isinstance(error, SourceUnreadable):  # Then the core begins no more resyncs by itself.
                 self.post(on.DiskFailed(error.cause))
             await asyncio.sleep(self.resync.next_pause_s(error))
-            self.peer.drop("the resync begins anew")
+            self.peer.drop("the resync starts over")
 
     def _epoch(self) -> int:
         return self.core.record.generation.epoch

@@ -87,7 +87,7 @@ class OperatorArbiter:
         try:
             return decode_register(self._mirror, read_slots(self._path)) if self._path.exists() else Register()
         except ValueError as error:
-            step = "Delete it, and start the mirror again: this node writes it anew"
+            step = "Delete it, and start the mirror again: this node rewrites it"
             raise FarmError("the arbiter", f"its file {self._path} cannot be read: {error}", step) from error
 
     def _write(self, register: Register) -> None:
@@ -96,7 +96,7 @@ class OperatorArbiter:
             write_slots(self._path, encode_register(self._mirror, register))
         except OSError as error:
             self._unwritten = before
-            step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and mend its disk"
+            step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and repair its disk"
             cause = f"its file {self._path} cannot be written: {reason(error)}"
             raise FarmError("the arbiter", cause, step) from error
         self._unwritten = None
@@ -146,7 +146,7 @@ class StoreArbiter:
         except ValueError as error:
             step = (
                 "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
-                "anew; if nobody is primary, promote the right copy with --accept stale"
+                "again; if nobody is primary, promote the right copy with --accept stale"
             )
             raise FarmError(f"register {self._name}", f"it cannot be read: {error}", step) from error
 

@@ -19,7 +19,7 @@ from farmd.base.lineformat import Message
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.datapath.filesystem import SEE_LOG
 from farmd.mirror.node.deadlock import DeadlockWatch
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import MustCompareAll
 
 ANSWER_S = 30.0
 END_S = 5.0
@@ -43,7 +43,7 @@ class ChildProcess:
         self.deadlock_s: float | None = None
         """Seconds of a deadlock after which the child is killed; None: it is not watched."""
         self.is_frozen = False
-        """The agent has frozen changes. Threads then sleep on a lock until the thaw, and that is no deadlock."""
+        """The agent has frozen changes. Threads then sleep on a lock until the thaw, and that is not a deadlock."""
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
         self._waker = asyncio.create_task(self._keep_running())
@@ -170,7 +170,7 @@ class LongOrders:
         if ended is None or ended.done():
             return
         if "text" in event:
-            kind = LogWrong if event.get("log_is_wrong") else KernelError
+            kind = MustCompareAll if event.get("log_is_wrong") else KernelError
             ended.set_exception(kind(f"the {what}", event["text"], SEE_LOG))
         else:
             ended.set_result(event)

@@ -108,7 +108,7 @@ class DirectoryClone:
         if stat.S_ISDIR(about.st_mode):
             target.mkdir(exist_ok=True)
         elif (source := self._read(path, about)) is None:
-            return  # The next round sees what is there now. A socket or pipe is made anew by its program.
+            return  # The next round sees what is there now. A socket or pipe is recreated by its program.
         elif isinstance(source, bytes):
             target.unlink(missing_ok=True)
             target.symlink_to(os.fsdecode(source))

@@ -39,7 +39,7 @@ class DeadlockWatch:
         self._looks: dict[tuple[str, str], int] = {}
         """For each present sleep on a lock: how many calls of `look` during that sleep found no thread at work.
 
-        The key is the thread's id and its count of context switches. That count changes when the thread sleeps anew.
+        The key is the thread's id and its count of context switches. That count changes when the thread sleeps again.
         """
 
     def look(self) -> int:

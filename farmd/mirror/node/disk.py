@@ -59,8 +59,8 @@ class RecordFile:
         except RecordDamaged as error:
             name = path.parent.name
             step = (
-                f"Run `farmctl mirror remove {name} --json` here. If the mirror belongs to a module, it then begins "
-                "anew by itself. If not, create it again with its old --id (data.mirror in that answer), and start it. "
+                f"Run `farmctl mirror remove {name} --json` here. If the mirror belongs to a module, it then starts "
+                "over by itself. If not, create it again with its old --id (data.mirror in that answer), and start it. "
                 "The other node's copy then overwrites this copy"
             )
             raise FarmError(str(path), f"the node's record is damaged ({error})", step) from error
@@ -164,7 +164,7 @@ async def watch_room(
 ) -> None:
     """Post DiskSpace when a disk of the replicated directories becomes full, and when it has room again.
 
-    Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it anew.
+    Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it again.
     While the disk is full, post no LocalFailure: programs can still read, and a new mount would become read-only again.
     """
     places, was_full = [backing(folder, each) for each in config.directories], False

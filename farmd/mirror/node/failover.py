@@ -95,8 +95,8 @@ class FailoverCheck:
         mine, found = record.generation, register.generation
         is_lacking = record.consistent and found != mine and found.epoch <= mine.epoch
         lacks = (
-            f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If that lasts, the nodes do "
-            "not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
+            f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
+            "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
         if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
             lacks = f"has generation {mine}, but the arbiter has recorded {found}, as after a forced start"
@@ -209,7 +209,7 @@ class FailoverCheck:
             await self._ask()
         if self.peer_fault:
             cause = f"the primary would be unable to go on alone, and would step down: {self.peer_fault}"
-            raise Refused("stop", cause, "Mend that first, or stop the primary first. --force stops this node anyway")
+            raise Refused("stop", cause, "Fix that first, or stop the primary first. --force stops this node anyway")
 
     def refuse_promotion(self) -> None:
         """Raise Refused if this copy may lack writes of the peer, which was primary last.

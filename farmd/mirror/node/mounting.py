@@ -32,7 +32,7 @@ from farmd.mirror.datapath.filesystem import (
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.background import Background
 from farmd.mirror.protocol.acks import AckMode
-from farmd.mirror.resync.frames import FrameSocket, LogWrong
+from farmd.mirror.resync.frames import FrameSocket, MustCompareAll
 from farmd.mirror.resync.logresync import LogResync, LogResyncResult
 
 
@@ -204,7 +204,7 @@ class Mounting:
                 raise
             shown = os.fsdecode(error.filename or b"")[:200]
             step = "On the primary, shorten that path to less than 4 KiB, or remove it. The resync is tried again"
-            raise LogWrong(f"{shown}...", "this path is too long to search it for hard links", step) from error
+            raise MustCompareAll(f"{shown}...", "this path is too long to search it for hard links", step) from error
         for path in paths:
             self._fs.look_up(path)
 
@@ -229,7 +229,7 @@ class Mounting:
             return {
                 "type": "resync-failed",
                 "text": reason_and_file(error),
-                "log_is_wrong": isinstance(error, LogWrong),
+                "log_is_wrong": isinstance(error, MustCompareAll),
             }
         finally:
             self._link = None
@@ -238,7 +238,9 @@ class Mounting:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
         self._raise_if_ended()
         if hides_unreadable(self._root, *self._keeper.named()):  # A full comparison names the bad files.
-            raise LogWrong("this node's copy", "a changed file or folder cannot be read", "Everything is compared")
+            raise MustCompareAll(
+                "this node's copy", "a changed file or folder cannot be read", "Everything is compared"
+            )
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
         resync = LogResync(self._keeper, self._root, link, rate, freeze_s, self._excluded)

@@ -65,7 +65,7 @@ class NodeJournal:
     def watch_disk(self, root: int) -> None:
         """From now on `sync` notices each failed write of the copy's disk, even if Linux told another program first.
 
-        Call this again before a pass that reads the whole copy from the disk: that pass mends what failed before.
+        Call this again before a pass that reads the whole copy from the disk: that pass repairs what failed before.
         """
         with self._syncing:
             opened = ExitStack()
@@ -76,7 +76,7 @@ class NodeJournal:
     def recover(self, *, is_new: bool) -> bool:
         """Return whether the journal names all differences. A new node (`is_new`) gets an empty journal."""
         if is_new:
-            with writing(self.path, "Mend that: this file, the activity log, needs 32 MiB"):
+            with writing(self.path, "Fix that: this file, the activity log, needs 32 MiB"):
                 self.clear()
             return True
         return self._bitmap() is not None
@@ -102,7 +102,7 @@ class NodeJournal:
     def sync(self, *, ends_resync: bool = False) -> None:
         """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
 
-        With `ends_resync` it also raises for an earlier failure that the resync has not mended. Otherwise: 1. a resync
+        With `ends_resync` it also raises for an earlier failure that the resync has not fixed. Otherwise: 1. a resync
         begins and trusts the page cache; 2. a slow sync from before it fails; 3. the resync ends and clears UNTRUSTED.
         """
         with self._syncing:

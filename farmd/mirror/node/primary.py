@@ -328,7 +328,7 @@ class PrimarySide:
     async def resync_from_log(
         self, link: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
     ) -> Message:
-        """Send the peer what the activity log names, then attach the stream. Raises LogWrong, FarmError."""
+        """Send the peer what the activity log names, then attach the stream. Raises MustCompareAll, FarmError."""
         child = self._data_path()
         pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
         ended = self._long_orders.begin("resync")

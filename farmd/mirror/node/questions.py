@@ -49,7 +49,7 @@ class ArbiterQuestions:
         try:
             answer = await self._answer_to(question, arbiter)
         except OSError as error:
-            answer = FarmError("the arbiter", reason(error), "See that this server reaches it")
+            answer = FarmError("the arbiter", reason(error), "Make sure that this server reaches it")
         except FarmError as error:
             answer = error
         finally:

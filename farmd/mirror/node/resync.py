@@ -35,7 +35,7 @@ from farmd.mirror.node.lastverify import LastVerify
 from farmd.mirror.node.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
-from farmd.mirror.resync.frames import WRITE_LESS, LogWrong
+from farmd.mirror.resync.frames import WRITE_LESS, MustCompareAll
 
 _log = logging.getLogger(__name__)
 _MOST_FREEZE_FACTOR = 8
@@ -199,16 +199,16 @@ class Resync:
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
         self._rate = self.ceiling_bytes_s
-        self.last_verify.remind_peer()  # A resync from the log does not mend what a verify has found.
+        self.last_verify.remind_peer()  # A resync from the log does not fix what a verify has found.
         if not await primary.must_compare_everything():
             try:
                 await self._from_log(primary, epoch)
                 return
-            except (LogWrong, PeerError) as error:
+            except (MustCompareAll, PeerError) as error:
                 # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
                 # failure, unless a newer stream was announced. So announce one, and never open it.
                 self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
-                if not isinstance(error, LogWrong):
+                if not isinstance(error, MustCompareAll):
                     raise
                 _log.warning("%s", error)
                 await primary.mark_everything()
@@ -263,7 +263,7 @@ class Resync:
             self._next_try_s = time.monotonic() + self._last_pass_s
             again = f"It is tried again after a pause, and may then freeze changes for {self._last_pass_s:g} s"
             again += f". If it never ends, {WRITE_LESS}"
-            room = f"See that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
+            room = f"Make sure that {self._receiver_folder} has room on both nodes: if not, each pass reads every file"
             raise TimedOut("resync", cause, f"{again}. {room}") from error
         if bad := disk_errors(found):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
@@ -357,7 +357,7 @@ class Resync:
         answered = self._answers[token] = asyncio.get_running_loop().create_future()
         try:
             yield answered
-        except LogWrong:
+        except MustCompareAll:
             raise
         except FarmError as error:
             await asyncio.wait([answered], timeout=2)

@@ -75,7 +75,7 @@ def _answer(sandbox: Sandbox) -> Message | FarmError:
     except FarmError as error:
         return error
     except OSError as error:
-        return KernelError("the sandbox cannot run the script", reason_and_file(error), "Mend that, then try again")
+        return KernelError("the sandbox cannot run the script", reason_and_file(error), "Fix that, then try again")
     return {"status": status, "seconds": round(seconds, 2)}
 
 

@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 async def wait_for_other_services(serves: Callable[[], bool]) -> None:
-    """Return when systemd has stopped all that it can stop before the mirrors; at once if this is no shutdown.
+    """Return when systemd has stopped all that it can stop before the mirrors; at once if this is not a shutdown.
 
     Each service's own time limit bounds the wait. The wait also ends when this node no longer `serves`.
     """
@@ -50,7 +50,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
 
 
 def server_stays_up() -> bool:
-    """Whether systemd says that this is no shutdown; False if there is no systemd, or it does not answer."""
+    """Whether systemd says that this is not a shutdown; False if there is no systemd, or it does not answer."""
     with suppress(OSError, subprocess.SubprocessError):
         return "shutdown.target" not in _jobs()
     return False

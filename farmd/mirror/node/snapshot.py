@@ -257,7 +257,7 @@ class CopySnapshot:
 
 def _not_restored(subject: str, error: OSError) -> FarmError:
     cause = f"it cannot be restored from its snapshot ({reason_and_file(error)})"
-    return FarmError(subject, cause, "Mend that, then promote again: the snapshot is kept")
+    return FarmError(subject, cause, "Fix that, then promote again: the snapshot is kept")
 
 
 def _walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:

@@ -27,10 +27,11 @@ _TRIES_FOR_ROOM = 3
 """The status reports a full target after this many failed resyncs. After the first failure the target removes its
 snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
-_PEER_NEVER_HAD = (Cause.FIRST, Cause.FORCED)
-"""After these causes, a peer that is not in sync has never been in sync with the primary's newest generation.
+_PEER_MAY_LACK_ANYTHING = (Cause.FIRST, Cause.FORCED)
+"""Causes of a generation that need not build on the peer's copy, so the activity log may not name all differences.
 
-Had the peer been in sync and then been lost, the primary would have begun a newer generation, with the cause ALONE.
+Only the newest generation matters. If the peer catches up and is lost afterwards, the primary begins a newer
+generation, with the cause ALONE.
 """
 
 
@@ -111,7 +112,7 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
     is_broken = status.phase is MirrorPhase.WAITING and not status.record.consistent
     if is_broken and not status.connected and why_unwritable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core's sentence would suggest that the peer is down.
-        return "this copy cannot be brought up to date until its file system is mended"
+        return "this copy cannot be brought up to date until its file system is repaired"
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
     if doubt is None:
@@ -129,9 +130,9 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl mirror promote {name}` on {peer}, which refuses if something would be lost"
     if why_unwritable(agent.config, agent.folder):
-        return "this copy cannot serve until its file system is mended", f"To go on without it, {there}"
+        return "this copy cannot serve until its file system is repaired", f"To go on without it, {there}"
     if agent.journal.is_untrusted:
-        step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Else {there}"
+        step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Otherwise {there}"
         return "the disk of this copy has failed a read or a write", step
     if agent.resync.last_verify.doubts_this_copy(agent.core.record.history):
         return f"the last verify found that this copy differs from that of {peer}", _how_to_choose(agent)
@@ -143,7 +144,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
     if agent.failover.is_peer_copy_unwritable and not agent.hanging_disk:
         step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
-        return f"the copy of {peer} cannot serve until its file system is mended", step
+        return f"the copy of {peer} cannot serve until its file system is repaired", step
     return None
 
 
@@ -178,13 +179,13 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
         return agent.trouble or agent.peer.trouble
-    step = "; either promote the other node, or mend the cause and promote this node"
+    step = "; either promote the other node, or fix the cause and promote this node"
     if not connected:
-        step = f"; see that node {agent.config.other} runs; if it is down, mend the cause, and promote this node"
+        step = f"; make sure that node {agent.config.other} runs; if it is down, fix the cause, and promote this node"
     elif _peer_may_serve(agent) or agent.core.status().split_brain:
         step = ""  # No promotion would be granted.
     elif agent.core.status().newer == "this":
-        step = "; mend the cause, and promote this node: its copy is the newer one"
+        step = "; fix the cause, and promote this node: its copy is the newer one"
     return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + step
 
 
@@ -203,7 +204,7 @@ def _disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if in_sync and agent.journal.is_untrusted:
         return (
             "this node's disk has failed a read or a write, and may lack data that programs still see. "
-            f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and mended"
+            f"Run `farmctl mirror swap {agent.config.name}`: this copy is then compared and repaired"
         )
     return _peers_hanging_disk(agent)
 
@@ -214,7 +215,7 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> str:
     if is_primary and agent.failover.is_peer_copy_unwritable:
         return (
             f"the file system of node {config.other} takes no changes, so that node cannot take over. "
-            f"`farmctl mirror status {config.name}` there says how to mend it"
+            f"`farmctl mirror status {config.name}` there says how to fix it"
         )
     # Once the primary has gone on alone, its core's sentence names the full disk.
     secondary = agent.peer.hello if is_primary else agent.core.status()
@@ -251,11 +252,11 @@ def _hanging_disk_advice(agent: Agent, *, in_sync: bool) -> str:
     if agent.core.phase is not MirrorPhase.PRIMARY:
         return "This node no longer serves. When that disk answers, this node can become secondary, or be promoted"
     if in_sync and agent.failover.is_peer_copy_unwritable:
-        return f"Mend this disk, or that of {peer}"
+        return f"Repair this disk, or that of {peer}"
     if in_sync:
         limit_s, swap = HANDOVER_PEER_TIMEOUTS * config.peer_timeout_s, f"`farmctl mirror swap {config.name} --force`"
         return f"After {limit_s:g} s this node hands over to {peer} by itself. To do that now, run {swap} here"
-    return f"Mend this disk if you can: {peer} is not in sync, and may lack what was written here"
+    return f"Repair this disk if you can: {peer} is not in sync, and may lack what was written here"
 
 
 def _stream(stats: dict[str, Any]) -> dict[str, Any]:
@@ -299,7 +300,7 @@ def _mounted(agent: Agent) -> dict[str, str]:
 
 def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
     """What the peer may lack, by the activity log. `more`: only a comparison of everything finds all differences."""
-    lacks_all = bool(history) and history[-1].cause in _PEER_NEVER_HAD
+    lacks_all = bool(history) and history[-1].cause in _PEER_MAY_LACK_ANYTHING
     return {
         "bytes": stats.get("dirty_bytes", 0),
         "files": stats.get("dirty_files", 0),

@@ -169,7 +169,7 @@ def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> 
         state.out.append(Disconnect(state.session, why))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
     state.step_down_at_ns = state.peer_due_ns = FAR_NS
-    state.publish(MirrorEventType.STEPPED_DOWN, f"this node serves no more: {why}", cause=why)
+    state.publish(MirrorEventType.STEPPED_DOWN, f"this node no longer serves: {why}", cause=why)
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:

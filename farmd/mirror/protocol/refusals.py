@@ -83,7 +83,7 @@ def out_of_touch(state: MirrorState) -> Refused:
     if state.peer_hello is not None:
         return Refused(
             "promote",
-            f"{peer} was set up anew, and may have served without this node before that",
+            f"{peer} was set up from scratch, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
             f"promote {peer} with `--accept first`: that deletes this node's files. To keep them, promote this node",
@@ -186,15 +186,15 @@ def disk_hangs(state: MirrorState) -> Refused:
 def mend_the_disk(state: MirrorState) -> str:
     """The next step for a node that is not primary, and whose disk hangs."""
     if state.record.peer_stale and state.newer_peer is None:
-        return f"mend that disk: {state.peer_name} may lack what was written here"
-    return f"mend that disk, or promote {state.peer_name}"
+        return f"repair that disk: {state.peer_name} may lack what was written here"
+    return f"repair that disk, or promote {state.peer_name}"
 
 
 def handed_over(state: MirrorState) -> Refused:
     """The peer was told to take over and has not answered yet."""
     if state.successor_awaits_arbiter:
         cause = f"{state.peer_name} was told to take over, and waits for the arbiter"
-        return Refused("promote", cause, "See that the arbiter answers: until then neither node can be promoted.")
+        return Refused("promote", cause, "Make sure that the arbiter answers: until then neither node can be promoted.")
     return Refused(
         "promote",
         f"{state.peer_name} was told to take over, and has not answered yet",

@@ -168,7 +168,7 @@ def _whom_to_promote(state: MirrorState) -> str:
     if state.disk_hangs:
         return f"this node's disk hangs; {mend_the_disk(state)}"
     if theirs.hangs:
-        return f"the disk of {peer} hangs: mend it, or promote this node"
+        return f"the disk of {peer} hangs: repair it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     if is_equal and (theirs.touched or state.is_touched):
         touched, other = (peer, "this node") if theirs.touched else ("this node", peer)

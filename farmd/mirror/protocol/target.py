@@ -117,7 +117,7 @@ def on_touched(state: MirrorState, path: str) -> None:
 
     If this node follows no primary, it stays promotable, because it may hold the only copy of the data.
 
-    If this node is primary, it steps down. The kernel caches the mount's names, sizes and contents for ever, so
+    If this node is primary, it steps down. The kernel caches the mount's names, sizes and contents forever, so
     programs would read what the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a
     person has chosen which copy counts.
     """

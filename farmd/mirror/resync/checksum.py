@@ -169,7 +169,7 @@ _NEXT_STEPS = {
     errno.EXDEV: _UNMOUNT,
     errno.ENAMETOOLONG: "On the primary, shorten that path to less than 32 KiB, or remove it. Then run it again",
     errno.ECANCELED: "Run it again: what was copied is kept",
-    errno.EPROTO: "None of the invalid data was used; see that both nodes run the same farmd, then run it again",
+    errno.EPROTO: "None of the invalid data was used; make sure that both nodes run the same farmd, then run it again",
 }
 
 
@@ -204,7 +204,7 @@ class ChecksumRun:
         self._progress.rate_bytes_s, self._progress.read_bytes_s = rate_bytes_s, read_bytes_s
 
     def findings(self) -> Iterator[Difference]:
-        """The differences found so far, in no order, also those that a copying pass has mended."""
+        """The differences found so far, in no order, also those that a copying pass has repaired."""
         fd = self._report.fileno()
         offset = 0
         while len(head := os.pread(fd, _HEAD.size, offset)) == _HEAD.size:
@@ -257,7 +257,7 @@ class ChecksumRun:
 
 def _error(subject: str, failure: Any) -> FarmError:
     code, text = int(failure.code), os.fsdecode(ffi.string(failure.text))
-    step = _NEXT_STEPS.get(code, "Mend that, then run it again: what was copied is kept")
+    step = _NEXT_STEPS.get(code, "Fix that, then run it again: what was copied is kept")
     if failure.is_peers:
         return OtherEndFailed(subject, text, step)
     return (PeerError if code in _PEER_ERRORS else FarmError)(subject, text, step)

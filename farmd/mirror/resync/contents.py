@@ -84,7 +84,7 @@ class FileSender:
 
         Without ranges, only the size is compared. If it differs, the file counts as missing, unless it is empty here.
 
-        With `may_make_anew`, the target makes the file anew if it lacks the file, or if its own file has more names.
+        With `may_make_anew`, the target recreates the file if it lacks the file, or if its own file has more names.
         The caller must then give ranges that cover the file, and send the file's other names: the target checks
         neither. Without `may_make_anew`, the target reports the file as missing if it lacks the file, or if its own
         file has another number of names.
@@ -130,7 +130,7 @@ class FileSender:
             self._send_range(fd, offset + start * BLOCK_BYTES, min(end * BLOCK_BYTES, length) - start * BLOCK_BYTES)
 
     def finish(self) -> None:
-        """Wait for all answers, and send what differs. Raises PeerError, OSError, LogWrong."""
+        """Wait for all answers, and send what differs. Raises PeerError, OSError, MustCompareAll."""
         while self._asks:
             self._use_answer()
 

@@ -58,7 +58,7 @@ class Op(IntEnum):
     ASK = 7
     """Answer with digests of the blocks in these ranges.
 
-    `whole` (also in FILE; the sender's `may_make_anew`): make the file anew if there is no regular file, or if it has
+    `whole` (also in FILE; the sender's `may_make_anew`): recreate the file if there is no regular file, or if it has
     more than `n` names.
     """
     FILE = 8
@@ -87,7 +87,7 @@ class Op(IntEnum):
     """
 
 
-class LogWrong(FarmError):
+class MustCompareAll(FarmError):
     """A resync from the log cannot make the copies equal, so everything must be compared.
 
     Either an activity log does not name all differences, or the resync cannot find, read or send what the log names.
@@ -108,14 +108,14 @@ class FrameSocket:
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
         """Send a frame, or keep it until 64 KiB are gathered or `flush` is called.
 
-        Raises LogWrong if `meta` is too long, and TimedOut if the time of `limit` is over.
+        Raises MustCompareAll if `meta` is too long, and TimedOut if the time of `limit` is over.
         """
         if self._end_s is not None and time.monotonic() > self._end_s:
             cause = f"its last round took longer than {self._sock.gettimeout():g} s, for which changes may be frozen"
             raise TimedOut("resync", cause, f"It is tried again. If it never ends, {WRITE_LESS}")
         head = _to_json(meta).encode() if meta else b""
         if len(head) > MAX_META:  # a directory with some 300,000 names. The peer would refuse this frame on every try.
-            raise LogWrong(
+            raise MustCompareAll(
                 "the activity log",
                 "a directory has too many files for a resync from this log",
                 "Everything is compared",
@@ -140,7 +140,7 @@ class FrameSocket:
         """The next frame. Raises PeerError if the connection ended or the frame is invalid."""
         kind, meta_bytes, data_bytes = _HEAD.unpack(self._exactly(_HEAD.size))
         if meta_bytes > MAX_META or data_bytes > MAX_DATA:
-            raise PeerError("the peer", "it sent a frame that is too large", "See that both run the same farmd")
+            raise PeerError("the peer", "it sent a frame that is too large", "Make sure that both run the same farmd")
         head, data = self._exactly(meta_bytes), self._exactly(data_bytes)
         with FieldsOf("a frame"):
             meta = json.loads(head) if head else {}
@@ -155,7 +155,9 @@ class FrameSocket:
         if op is Op.FAILED:
             raise PeerError("the peer", str(meta.get("text")), "See `farmctl mirror status` there")
         if op is not Op.ANSWER:
-            raise PeerError("the peer", "it sent something other than an answer", "See that both run the same farmd")
+            raise PeerError(
+                "the peer", "it sent something other than an answer", "Make sure that both run the same farmd"
+            )
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
@@ -201,7 +203,7 @@ class FieldsOf:
     def __exit__(self, _: object, error: object, __: object) -> None:
         if isinstance(error, _INVALID):
             cause = f"it sent {self._what} that cannot be read ({error})"
-            raise PeerError("the peer", cause, "See that both run the same farmd") from error
+            raise PeerError("the peer", cause, "Make sure that both run the same farmd") from error
 
 
 def path_from(text: Any, *, root: bool = False) -> bytes:

@@ -18,7 +18,7 @@ from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.activitylog.ranges import Range
 from farmd.mirror.datapath.beneath import DISK_ERRORS
 from farmd.mirror.datapath.native import excludes
-from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Meta, Op, path_from
+from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, MustCompareAll, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
@@ -68,7 +68,7 @@ class LogResync:
         self.result = LogResyncResult()
 
     def run(self, attach: Callable[[], None]) -> LogResyncResult:
-        """Make the target equal and call `attach`. Raises FarmError; LogWrong if everything must be compared."""
+        """Make the target equal and call `attach`. Raises MustCompareAll, FarmError."""
         began = time.monotonic()
         actions: dict[ResyncStep, Callable[[], None]] = {
             ResyncStep.RECEIVE_BITMAP: self._receive_bitmap,
@@ -90,14 +90,14 @@ class LogResync:
             for step in AFTER_FAILURE:
                 actions[step]()
             if isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno == errno.ENAMETOOLONG):
-                raise LogWrong(
+                raise MustCompareAll(
                     "the activity log",
                     "directories are nested too deeply for a resync from this log",
                     "Everything is compared",
                 ) from error
             # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
             if isinstance(error, OSError) and error.errno in (*DISK_ERRORS, errno.E2BIG):
-                raise LogWrong("this node's copy", "a file cannot be read", "Everything is compared") from error
+                raise MustCompareAll("this node's copy", "a file cannot be read", "Everything is compared") from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({reason(error)})"
                 raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
@@ -143,9 +143,9 @@ class LogResync:
         self._link.flush()
         op, meta, _ = self._link.receive()
         if op is not Op.BITMAP:
-            raise PeerError("the peer", "it did not send its activity log", "See that both run the same farmd")
+            raise PeerError("the peer", "it did not send its activity log", "Make sure that both run the same farmd")
         if meta.get("everything"):
-            raise LogWrong("the target's log", "it says that anything may differ", "Everything is compared")
+            raise MustCompareAll("the target's log", "it says that anything may differ", "Everything is compared")
         with FieldsOf("an activity log"):
             files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
@@ -156,7 +156,7 @@ class LogResync:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
             if missing:
                 cause = f"farmd cannot find the paths of {len(missing)} changed files"
-                raise LogWrong("the activity log", cause, "Everything is compared")
+                raise MustCompareAll("the activity log", cause, "Everything is compared")
             work.kept = paths - work.paths
             work.paths |= paths
             work.unknown_names.clear()
@@ -165,7 +165,7 @@ class LogResync:
     def _mark(self, paths: set[bytes]) -> None:
         """Put paths into this node's log before the target changes them.
 
-        The target's log names files by handle, and a file that this resync makes anew gets a new handle. So after an
+        The target's log names files by handle, and a file that this resync recreates gets a new handle. So after an
         interruption the target's log might not name these paths.
         """
         if extents := list(extents_of_names(self._root, paths)):

@@ -9,7 +9,7 @@ delays applications. The rate stays between floor and ceiling, so a resync never
 applications write faster than it sends.
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
-the usual latency anew when the rate has been low for a while, because applications may have become slower by their own
+the usual latency again when the rate has been low for a while, because applications may have become slower by their own
 load. Without that, they would never seem fast enough, and the rate would never rise. DRBD's dynamic resync controller
 has the same aim.
 """

@@ -30,7 +30,7 @@ from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync import attributes
 from farmd.mirror.resync.contents import FileSender
-from farmd.mirror.resync.frames import FieldsOf, FrameSocket, LogWrong, Op, path_from
+from farmd.mirror.resync.frames import FieldsOf, FrameSocket, MustCompareAll, Op, path_from
 
 SMALL_BYTES = 1 << 20
 """A directory's extent covers files up to this size. The same number as in cext/mirror/dirty.c."""
@@ -93,7 +93,7 @@ class RoundSender:
         """How many symlinks, FIFOs, sockets and devices were sent."""
 
     def send(self, work: RoundWork) -> None:
-        """Send everything. Raises LogWrong, PeerError, OSError."""
+        """Send everything. Raises MustCompareAll, PeerError, OSError."""
         try:
             self._send_names(work)
             self._send_linked(work.kept)
@@ -102,7 +102,7 @@ class RoundSender:
             for path in sorted(self._folders, reverse=True):
                 self._send_folder_attributes(path)
         except Unfindable as error:
-            raise LogWrong("the activity log", str(error), "Everything is compared") from error
+            raise MustCompareAll("the activity log", str(error), "Everything is compared") from error
         finally:
             self._files.close()
 
@@ -117,7 +117,7 @@ class RoundSender:
         return self._files.content_bytes
 
     def await_applied(self) -> None:
-        """Wait until the target has applied everything. Raises LogWrong, PeerError."""
+        """Wait until the target has applied everything. Raises MustCompareAll, PeerError."""
         self._wait_for_target(durable=False)
 
     def make_durable(self) -> None:
@@ -135,7 +135,7 @@ class RoundSender:
             self._missing_there(path)
         if answer.get("more"):
             cause = "the peer lacks many files that it should have according to this log"
-            raise LogWrong("the activity log", cause, "Everything is compared")
+            raise MustCompareAll("the activity log", cause, "Everything is compared")
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
@@ -144,7 +144,7 @@ class RoundSender:
         if self._frozen and not self.left.unknown_names:
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"
-            raise LogWrong(f"the activity log: {shown}", cause, "Everything is compared")
+            raise MustCompareAll(f"the activity log: {shown}", cause, "Everything is compared")
         self.left.paths.add(path)
         # Send no blocks to this path now. They could give a wrong file there the right size. After an interruption, the
         # next resync would then compare only sizes, and take that file for equal.
@@ -314,7 +314,7 @@ class RoundSender:
     def _send_file(self, found: FoundInode, extents: list[Extent]) -> None:
         if found.path in self._done or excludes(self._excluded, found.path):
             return
-        # The target must not make a file with several names anew here: its other names would keep the old file.
+        # The target must not recreate a file with several names here: its other names would keep the old file.
         has_one_name = found.st.st_nlink == 1
         if stat.S_ISDIR(found.st.st_mode):
             self._folders.add(found.path)

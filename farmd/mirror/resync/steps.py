@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Protocol
 
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import MustCompareAll
 from farmd.model.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12
@@ -89,7 +89,7 @@ class ResyncProgress(Protocol):
 
 
 def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
-    """All steps of one resync. Raises LogWrong if everything must be compared."""
+    """All steps of one resync. Raises MustCompareAll."""
     yield ResyncStep.RECEIVE_BITMAP
     for _ in range(_ROUNDS):
         if progress.has_little():
@@ -110,12 +110,14 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             yield ResyncStep.THAW
             return
         yield ResyncStep.THAW
-    raise LogWrong("the activity log", "farmd cannot find the paths of some changed files", "Everything is compared")
+    raise MustCompareAll(
+        "the activity log", "farmd cannot find the paths of some changed files", "Everything is compared"
+    )
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
     if progress.has_overflowed():
-        raise LogWrong("the activity log", "it has overflowed", "Everything is compared")
+        raise MustCompareAll("the activity log", "it has overflowed", "Everything is compared")
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED

@@ -19,7 +19,7 @@ from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.logkeeper import LogKeeper
 from farmd.mirror.resync import logresync
-from farmd.mirror.resync.frames import FrameSocket, LogWrong, Meta, Op
+from farmd.mirror.resync.frames import FrameSocket, Meta, MustCompareAll, Op
 from farmd.mirror.resync.logtarget import LogResyncTarget
 from tests.sim.mirror.files import end, files_of, pause
 from tests.sim.mirror.ledger import Violation
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.sim.mirror.datapath import Job, SimDataPath
 
 _HONEST_CAUSES = ("it has overflowed", "it says that anything may differ")
-"""After any other LogWrong a comparison of everything would hide that a log has missed a change."""
+"""After any other MustCompareAll a comparison of everything would hide that a log has missed a change."""
 
 
 class ResyncSocket:
@@ -140,7 +140,7 @@ class _DrawnResync(logresync.LogResync):
 
 
 def send_resync(data_path: SimDataPath, session: int) -> Job:
-    """Make the peer equal and attach the stream. Raises LinkBroken, and LogWrong if everything must be compared."""
+    """Make the peer equal and attach the stream. Raises LinkBroken, MustCompareAll."""
     keeper, chance = cast(LogKeeper, _Keeper(data_path, session)), data_path.host.world.random.random
     files = files_of(data_path.host.me)
     sock = data_path.resync_socket = ResyncSocket(data_path, data_path.send("announce"))
@@ -158,7 +158,7 @@ def send_resync(data_path: SimDataPath, session: int) -> Job:
         while not call.dead:
             yield
             files.go_on()
-    except LogWrong as error:
+    except MustCompareAll as error:
         if any(cause in str(error) for cause in _HONEST_CAUSES):
             raise
         raise Violation(f"a resync finds the log wrong: {error}") from error

@@ -10,7 +10,7 @@ from __future__ import annotations
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.events import CheckpointEnded, Ordered, ResyncSent, VerifyEnded
 from farmd.mirror.protocol.orders import ResyncOrder
-from farmd.mirror.resync.frames import LogWrong
+from farmd.mirror.resync.frames import MustCompareAll
 from tests.sim.mirror.datapath import Job, SimDataPath
 from tests.sim.mirror.disk import CELLS, HANDLES
 from tests.sim.mirror.fromlog import send_resync
@@ -24,7 +24,7 @@ def resync(data_path: SimDataPath, session: int) -> Job:
     try:
         try:
             yield from _from_log(data_path, session)
-        except LogWrong:
+        except MustCompareAll:
             data_path.mark_everything()
             yield from _by_comparing(data_path, session)
         data_path.host.tell(ResyncSent(session))
@@ -36,7 +36,7 @@ def resync(data_path: SimDataPath, session: int) -> Job:
 
 def _from_log(data_path: SimDataPath, session: int) -> Job:
     if data_path.log_in(session).everything:
-        raise LogWrong("the activity log", "it says that anything may differ", "")
+        raise MustCompareAll("the activity log", "it says that anything may differ", "")
     yield from send_resync(data_path, session)
 
 
