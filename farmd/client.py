@@ -37,25 +37,25 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT_S = 5.0
 _SEND_S = 60.0
-"""For mail servers and webhooks."""
+"""Extra time for `test_story`, because farmd waits for mail servers and webhooks."""
 _PIECE = 1 << 16
 
 T = TypeVar("T")
 
 
 def network_socket(api_socket: Path) -> Path:
-    """The socket beside the API's that farm-web passes requests from the network to."""
+    """The socket to which farm-web passes requests from the network. It is in the folder of `api_socket`."""
     return api_socket.with_name("web.sock")
 
 
 def module_path(name: str) -> str:
-    """Where the API has a module."""
+    """The URL path of a module in the API."""
     return f"/v1/modules/{quote(name, safe='')}"
 
 
 @dataclass(frozen=True, slots=True)
 class Answer(Generic[T]):
-    """An envelope: the typed `data`, who said it and when, and the whole as it came (`raw`), unknown keys included."""
+    """An answer of farmd: its `data`, and which node answered when. `raw` is the whole JSON, with unknown keys."""
 
     data: T
     node: str
@@ -66,14 +66,14 @@ class Answer(Generic[T]):
 
 
 class Client:
-    """Calls to the farmd behind `path`.
+    """Calls the farmd that listens on the unix socket `path`.
 
     Every call may raise FarmError: DaemonUnreachable when nobody listens, or it is not farmd; NotPermitted when the
     socket may not be opened; TimedOut without an answer in `timeout_s`; anything else is what the daemon answered.
     """
 
     def __init__(self, path: Path, timeout_s: float = DEFAULT_TIMEOUT_S, node: str | None = None) -> None:
-        """With `node` that one answers: farmd here passes our calls on to it."""
+        """With `node`, the local farmd passes each call on to that node."""
         self.path = path
         self.timeout_s = timeout_s
         self._node = node
@@ -99,7 +99,7 @@ class Client:
         return self._change(member, "drain", {"force": force, "reason": reason})
 
     def ready(self, member: str, *, alone: bool = False) -> Answer[Operation]:
-        """End the drain of `member`. `alone`: it should serve though most voters are lost."""
+        """End the drain of `member`. With `alone` the member serves even without a majority of the voters."""
         return self._change(member, "ready", {"alone": True} if alone else {})
 
     def set_weight(self, member: str, weight: int, group: str | None = None) -> Answer[Operation]:
@@ -123,13 +123,13 @@ class Client:
         return self._call("GET", f"/v1/explain?{query}", "Explanation")
 
     def reload(self) -> Answer[Operation]:
-        """Let the daemon put farm.toml as it is now in force; an invalid one is refused and changes nothing."""
+        """Make farmd read farm.toml again. farmd refuses an invalid file, and then changes nothing."""
         return self._call("POST", "/v1/reload", "Operation", {})
 
     def invite(self, replaced: str = "", *, alone: bool = False) -> Answer[dict[str, Any]]:
-        """A token that lets one server into the cluster, and the address to give it to.
+        """A token that lets one server into the cluster, and the address that this new server must call.
 
-        With `replaced` the server takes the place of that lost member; `alone`: also without a majority.
+        With `replaced` the server takes the place of that lost member; `alone`: even without a majority.
         """
         return self._call("POST", "/v1/invitations", "Invitation", {"replaced": replaced, "alone": alone})
 
@@ -138,17 +138,18 @@ class Client:
         return self._call("GET", "/v1/configuration", "Configuration")
 
     def revisions(self) -> Answer[dict[str, Any]]:
-        """What was applied so far, oldest first."""
+        """The revisions of the configuration, oldest first."""
         return self._call("GET", "/v1/configuration/revisions", "RevisionList")
 
     def revision(self, number: int) -> Answer[dict[str, Any]]:
-        """One of them, and what it changed."""
+        """One revision, and what it changed."""
         return self._call("GET", f"/v1/configuration/revisions/{number}", "Revision")
 
     def change_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
         """Make the next revision. Without `farm_toml` or `revision` it is made of the files on that server.
 
-        `confirm`: keep the last one; `confirm_s`: it takes itself back after so long; `alone`: without a majority;
+        `confirm_s`: farmd undoes the change after this time, unless a call with `confirm` keeps it;
+        `alone`: even without a majority;
         `data_of`, `data_on`: a new mirror's module, and the server whose files become its content;
         `remove`, `third_vote`, `keys`: change only that.
         """
@@ -159,19 +160,19 @@ class Client:
         return self._call("POST", "/v1/configuration/difference", "Change", wanted)
 
     def send_package(self, offset: int, data: str) -> Answer[dict[str, Any]]:
-        """A piece of another version of farmd, in base64."""
+        """Upload the part of a Debian package of farmd that begins at `offset`. `data` is in base64."""
         return self._call("POST", "/v1/upgrade/package", "Upgrade", {"offset": offset, "data": data})
 
     def install_package(self, sha256: str) -> Answer[dict[str, Any]]:
-        """Install what was sent; `upgrade_state` says how it goes."""
+        """Begin to install the uploaded package. `upgrade_state` reports the progress."""
         return self._call("POST", "/v1/upgrade", "Upgrade", {"sha256": sha256})
 
     def upgrade_state(self) -> Answer[dict[str, Any]]:
-        """Which version is installed, and how the last upgrade goes."""
+        """Which version is installed, and the state of the last upgrade."""
         return self._call("GET", "/v1/upgrade", "Upgrade")
 
     def support(self) -> Answer[SupportFileData]:
-        """A file about all servers for somebody who helps from afar; this takes seconds."""
+        """An archive with the status and logs of all servers. farmd needs some seconds to collect them."""
         return self._call("GET", "/v1/support", "SupportFile")
 
     def leave(self, *, force: bool = False, within_s: int = LEAVE_WITHIN_S) -> Answer[Operation]:
@@ -181,8 +182,8 @@ class Client:
         """
         return self._call("POST", "/v1/leave", "Operation", {"force": force, "within_seconds": within_s})
 
-    def show_certificate(self, chain: str, key: str) -> Answer[Operation]:
-        """Let the console show another certificate to those who come by name."""
+    def install_certificate(self, chain: str, key: str) -> Answer[Operation]:
+        """Install the certificate that the console presents when a browser's URL has a host name."""
         return self._call("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
 
     def users(self) -> Answer[dict[str, Any]]:
@@ -190,11 +191,11 @@ class Client:
         return self._call("GET", "/v1/users", "UserList")
 
     def set_user(self, name: str, **settings: str | bool | None) -> Answer[dict[str, Any]]:
-        """Add somebody, or change `role`, `password` or (`token=True`) a program's token, which is in the answer."""
+        """Add an account, or change its `role` or `password`. With `token=True` the answer has a new API token."""
         return self._call("PUT", f"/v1/users/{quote(name, safe='')}", "User", settings)
 
     def remove_user(self, name: str) -> Answer[Operation]:
-        """Take somebody's access away."""
+        """Remove the account of a person or a program."""
         return self._call("DELETE", f"/v1/users/{quote(name, safe='')}", "Operation")
 
     def modules(self) -> Answer[ModuleList]:
@@ -206,23 +207,23 @@ class Client:
         return self._call("GET", module_path(name), "Module")
 
     def module_output(self, name: str, run: str = "", offset: int = -4096) -> Answer[OutputData]:
-        """What a module's script wrote from `offset` on (negative: before its end); without `run`, the newest one."""
+        """What a module's script wrote from `offset` on (negative: before its end); by default in the last `run`."""
         query = urlencode({"run": run, "offset": offset})
         return self._call("GET", f"{module_path(name)}/output?{query}", "ModuleOutput")
 
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
-        """Start, stop or restart a module, or tell something about it."""
+        """Give a module an order such as `start`, or pass on a script's report (`say`, `resources`)."""
         return self._call("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
 
     def drill(self, module: str, *, standby: bool = False) -> Answer[Operation]:
-        """Begin to hand a module over to its other node and back; an event of this node tells its end.
+        """Begin to hand a module over to its other node and back; an event of this node reports the result.
 
         `standby`: nothing moves; the other node starts the application on a clone of its copy.
         """
         return self._call("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
 
     def catalogue(self) -> Answer[CatalogueData]:
-        """Modules that only need a virtual IP."""
+        """The ready modules: templates that come with farmd."""
         return self._call("GET", "/v1/catalogue", "ModuleCatalogue")
 
     def plan_module(self, name: str, wanted: ReadyWishes) -> Answer[PlanData]:
@@ -241,7 +242,7 @@ class Client:
         return self._call("GET", f"/v1/stories/{quote(ident, safe='')}", "Story")
 
     def test_story(self) -> Answer[Operation]:
-        """Send a test to everybody who is told of failovers, from this node."""
+        """Make this node send a test message to the recipients that [notify] in farm.toml names."""
         return self._call("POST", "/v1/stories/test", "Operation", {}, extra_s=_SEND_S)
 
     def mirrors(self) -> Answer[dict[str, Any]]:
@@ -253,7 +254,7 @@ class Client:
         return self._call("GET", f"/v1/mirrors/{quote(name, safe='')}", "MirrorStatus")
 
     def create_mirror(self, mirror: str) -> Answer[dict[str, Any]]:
-        """Write down this server's part of a new mirror, as `mirror.toml` has it."""
+        """Save this server's settings for a new mirror. `mirror` is the text of its `mirror.toml`."""
         return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
 
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
@@ -269,7 +270,7 @@ class Client:
         if self._node is not None:
             target = target.replace("/v1/", f"/v1/nodes/{quote(self._node, safe='')}/", 1)
         within_s = self.timeout_s + extra_s
-        # farmd gives another node a little less time than we have, so that its word on that reaches us.
+        # farmd must stop waiting for another node before this client times out. Otherwise farmd's error would be lost.
         headers = {"Content-Type": "application/json", "Farmd-Within": f"{within_s * 0.95:g}"}
         headers |= {"Farmd-For": user} if (user := os.environ.get("SUDO_USER")) else {}
         try:
@@ -292,7 +293,7 @@ class Client:
     ) -> tuple[int, bytes]:
         """The status and the body of the answer. Raises OSError, also if the answer breaks off or is not HTTP.
 
-        `http.client` would do this as well, but takes longer to load than most orders to run.
+        `http.client` would do this as well, but importing it takes longer than running most orders.
         """
         fields = {"Host": "farmd", "Connection": "close", "Content-Length": str(len(payload))} | dict(headers)
         lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "", ""]
@@ -332,9 +333,9 @@ class Client:
 
 
 def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) -> Answer[Any]:
-    """What farmd said in an HTTP answer of any `kind`, or of this one.
+    """Parse an HTTP answer of farmd. If `kind` is given, the answer must be of that kind.
 
-    Raises the FarmError that it told us, or DaemonUnreachable if `subject` is not farmd.
+    Raises the FarmError that the answer contains, or DaemonUnreachable if `subject` does not answer as farmd does.
     """
     try:
         envelope = json.loads(raw)

@@ -343,7 +343,9 @@ static int make_durable(struct target *target)
 	while (!target->committed)
 		if (take_frame(target))
 			return -1;
-	if (target->memo.attempt && run->progress->dirs_done) // also after drop_partial(): its unlink may fail
+	// Wait even if a failed write has closed the partial memo. drop_partial() may have failed to remove that file,
+	// and the next run may then trust its stamps.
+	if (target->memo.attempt && run->progress->dirs_done)
 		wait_for_slack(since);
 	memo_commit(&target->memo);
 	return 0;

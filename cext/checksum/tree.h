@@ -40,8 +40,8 @@ struct entry {
 	struct local local;
 };
 
-// Opens a directory for reading. -1 and errno; EXDEV: the path enters another mount or leaves `root`;
-// ENOTDIR: also if a component of the path is a symbolic link.
+// Opens a directory for reading. -1 and errno; EXDEV: the path enters another mount or leaves `root`.
+// A symbolic link as a component of the path gives ENOTDIR, too.
 int tree_open_folder(int root, const char *folder);
 int tree_open_file(int root, const char *path, int flags);
 // 0, or -1 and errno.

@@ -74,7 +74,7 @@ struct mirror_config {
 
 struct mirror_stats {
 	int state;
-	uint64_t requests;   // of the kernel
+	uint64_t requests;   // FUSE requests that the kernel has sent
 	uint64_t lag_bytes;  // sent or queued for the peer, and not acknowledged yet
 	uint64_t lag_frames; // the same in frames
 	uint64_t waiting;    // operations that wait for the peer

@@ -26,8 +26,8 @@ static inline int or_errno(long value)
 int inode_lookup(int dir, const char *name, int flags);
 int handle_of(int fd, int part, struct mirror_handle *handle);
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags);
-// From now on handle_open() ignores its own argument `parts`, and uses these. In the cage (confine.c) only their
-// descriptors may open a handle.
+// Makes every later handle_open() use these `parts` instead of its own argument. The sandbox (confine.c) needs this:
+// it allows open_by_handle_at() only with the directory descriptors of these `parts`.
 void handles_open_through(const struct parts *parts);
 // The part in which the inode is. 0 if the mirror has only one directory. In a mirror of several, 0 is their root.
 static inline int handle_part(const struct mirror_handle *handle)
@@ -49,7 +49,7 @@ int inode_setxattr(int fd, const char *name, const void *value, size_t size, int
 ssize_t inode_getxattr(int fd, const char *name, void *value, size_t size);
 ssize_t inode_listxattr(int fd, char *list, size_t size);
 int inode_delxattr(int fd, const char *name);
-// Gives the inode a name in `dir`, also if it has none yet.
+// Gives the inode a name in `dir`, even if it has none yet.
 int inode_link(int fd, int dir, const char *name);
 
 // The next inode_make() of this thread is for this user. The thread keeps its capabilities (see inode_thread_start).

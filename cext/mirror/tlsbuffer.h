@@ -25,7 +25,7 @@ BIO *tls_buffer_open(struct tls_buffer *buffer, int fd);
 void tls_buffer_close(struct tls_buffer *buffer);	   // after the SSL is gone
 bool tls_buffer_has_room(const struct tls_buffer *buffer); // for a full record
 bool tls_buffer_pending(const struct tls_buffer *buffer);  // `out` has bytes that are not sent yet
-// Sends what OpenSSL wrote. 0, also if the socket took only a part; -errno if the peer is gone.
+// Sends what OpenSSL wrote. Returns 0 even if the socket took only a part; -errno if the peer is gone.
 int tls_buffer_flush(struct tls_buffer *buffer);
 
 #endif

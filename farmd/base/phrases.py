@@ -38,8 +38,8 @@ def suggestion(word: str, known: Sequence[str], otherwise: str) -> str:
     return f'Did you mean "{close[0]}"?' if close else otherwise
 
 
-def in_its_name(node: str, text: str) -> str:
-    """What `node` says of itself, for a text that speaks of all."""
+def with_node_name(node: str, text: str) -> str:
+    """Put the name `node` in place of "this node", "this server" and "this copy" in a text from that node."""
     return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
 
 

@@ -8,5 +8,5 @@ if __name__ == "__main__":
         from farmd.cli.main import main
 
         main()
-    except KeyboardInterrupt:  # While it loads.
+    except KeyboardInterrupt:  # Ctrl-C during the imports.
         sys.exit(130)

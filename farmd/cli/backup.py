@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from farmd.config.farmconfig import FarmConfig
 
 
-def _others(config: FarmConfig) -> dict[str, Path]:
-    """What belongs to a cluster and to none of its revisions: who may sign in, and how the console shows itself."""
+def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
+    """The files that a backup needs besides a revision: accounts, OpenID settings, the console's certificate."""
     accounts, *named = "accounts.json", "openid.toml", "console.pem", "console.key"
     return {accounts: config.state_dir / accounts} | {name: config.path.with_name(name) for name in named}
 
@@ -46,7 +46,7 @@ def backup(
     config = farmfile.load(DEFAULT_CONFIG)
     saved = Revision(1, utc_text(), config.me.name, "restored from a backup", folder.read(config))
     others = {}
-    for name, place in _others(config).items():
+    for name, place in _files_outside_revisions(config).items():
         with suppress(FileNotFoundError):
             others[name] = place.read_text()
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
@@ -92,9 +92,9 @@ def restore(
     founding.write(founding.FOLDER, saved.files, name, str(own))
     config = farmfile.load(founding.FOLDER / FARM_TOML)
     RevisionArchive(config.state_dir).add(saved)
-    for other, place in _others(config).items():
+    for other, place in _files_outside_revisions(config).items():
         if other in others:
-            mode = 0o640 if other.startswith("console") else 0o600  # Those farm-web reads.
+            mode = 0o640 if other.startswith("console") else 0o600  # farm-web reads the certificate and its key.
             replace_file(place, others[other].encode(), mode=mode, group=place.parent.stat().st_gid)
     start_units()
     session.done(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl certificate`: what the console shows to browsers that come by name."""
+"""`farmctl certificate`: installs the certificate that the console presents when a URL has a host name."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ def certificate(
     from farmd.config.tomltext import read_text
 
     texts = [read_text(file, "Name another one.") for file in (chain, key)]
-    answer = session.client().show_certificate(*texts)
+    answer = session.client().install_certificate(*texts)
     session.show(answer, answer.data["text"])

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _UNITS_S = 30
 _SERVES_S = 90
-"""Who failed several times lately is let in after a minute."""
+"""How long to wait until this node serves. After repeated failures, the farm keeps a node out for up to a minute."""
 
 
 @verb()
@@ -52,7 +52,7 @@ def init(
         address = ip_address(vip)
     except ValueError as error:
         raise BadRequest("--vip", f"{vip!r} is not an IP address", "Give an address that no server has yet") from error
-    if _is_done(session, address, port):
+    if _is_member_already(session, address, port):
         return
     founding.check_new(founding.FOLDER)
     own = founding.address_beside(address)
@@ -64,8 +64,8 @@ def init(
     _examine(founding.FOLDER)
     _start(session, me.name)
     invited = session.client().invite().data
-    silence = _silence(session)
-    serves = f"{me.name} has {vip}, but {silence}" if silence else f"{me.name} serves {vip}:{port}"
+    missing = _missing_service(session)
+    serves = f"{me.name} has {vip}, but {missing}" if missing else f"{me.name} serves {vip}:{port}"
     text = (
         f"{serves}.\n\n"
         f"The console is at https://{own}:{PORT}. Make an account for yourself first: farmctl user add NAME\n\n"
@@ -112,7 +112,7 @@ def join(
     known = JoinToken.parse(token)
     try:
         there = ip_address(address)
-        if _is_done(session, there):
+        if _is_member_already(session, there):
             return
         founding.check_new(founding.FOLDER)
         own = str((founding.address_towards if witness else founding.address_beside)(there))
@@ -134,16 +134,16 @@ def join(
     note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _start(session, name)
     tell_missing_vote(session)
-    silence = _silence(session)
-    does = "votes" if witness else f"is in, but {silence}" if silence else "serves"
+    missing = _missing_service(session)
+    does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
 
 
-def _is_done(session: Session, address: Address, port: int | None = None) -> bool:
-    """Whether this server is in the cluster that has `address` already, as when a playbook runs again.
+def _is_member_already(session: Session, address: Address, port: int | None = None) -> bool:
+    """Whether this server is already in the cluster that has `address`, as when a playbook runs again.
 
-    If it was put there and its farmd does not know it yet, as an earlier `join` was cut short, that starts again.
-    Refused if the cluster does not serve `port`.
+    An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
+    Raises Refused if the cluster does not serve `port`, or has removed this server.
     """
     from farmd.config import farmfile
     from farmd.joining import founding
@@ -151,7 +151,7 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
 
     try:
         config = farmfile.load(founding.FOLDER / FARM_TOML)
-    except FarmError:  # There is none, or it has a mistake.
+    except FarmError:  # farm.toml is missing or invalid.
         return False
     others = {one for member in config.members if member.id != config.me.id for one in member.addresses}
     if address not in {*config.vips, *others}:
@@ -162,7 +162,7 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
         step = f"Change them in {founding.FOLDER / FARM_TOML}, then run `farmctl apply`"
         raise Refused(f"{address}:{port}", cause, step)
     status = None
-    with suppress(FarmError):  # It does not run.
+    with suppress(FarmError):  # farmd does not run.
         status = session.client().status().data
     if status is not None and status["farm"] == farm:
         for problem in status["problems"]:
@@ -176,21 +176,21 @@ def _is_done(session: Session, address: Address, port: int | None = None) -> boo
 
 
 def invitation(data: Mapping[str, str]) -> str:
-    """The line that lets a server in."""
+    """The text that shows the `farmctl join` command for a new server."""
     line = f"farmctl join {data['address']} {data['token']}"
     return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
 
 
 def give_up_lost(session: Session) -> None:
-    """`--alone` says that the lost servers will not come back: this one needs no word from them any more.
+    """For `--alone`: if this node reaches no majority, order `ready --alone`, and wait for a lease.
 
-    Otherwise it would wait for them after its next reboot.
+    Otherwise this node would wait for the lost servers after its next reboot.
     """
     client = session.client()
     members = client.status().data["members"]
     voters = [member["state"] in SILENT for member in members if member["voter"]]
     if 2 * sum(voters) < len(voters):
-        return  # A majority is there, also if this server has no lease at the moment.
+        return  # A majority is there, even if this server has no lease at the moment.
     me = next(member["name"] for member in members if member["self"])
     warn_of_old_copies(client, me)
     with suppress(Refused):  # There is a majority.
@@ -228,7 +228,7 @@ def _first_text(farm: str, me: NewMember, vip: Address, port: int) -> str:
 
 
 def _examine(folder: Path) -> None:
-    """Remove the new files again if this server cannot serve."""
+    """Run the doctor's checks. If this server cannot serve, remove the new files and raise Refused."""
     from farmd.config import farmfile
     from farmd.doctor import examine
     from farmd.joining import founding
@@ -252,23 +252,23 @@ def _judge(findings: Iterable[Finding]) -> None:
             note(f"{finding.check}: {finding.text}")
 
 
-def _silence(session: Session) -> str:
-    """What nobody serves on this server yet, if anything, and what to do."""
+def _missing_service(session: Session) -> str:
+    """A text about the first service that does not run on this server yet, with the next step; else ""."""
     services = session.client().status().data.get("services", ())
     return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
 
 
 def _stop_web() -> None:
-    """After a server has left a cluster, farm-web goes on there and has the port that is tried before a join."""
+    """Free farm-web's port, which `join` needs for its network test. farm-web may still run for a former cluster."""
     with suppress(FileNotFoundError):
         subprocess.run(["systemctl", "stop", "farm-web"], capture_output=True, timeout=_UNITS_S, check=False)
 
 
 def start_units() -> None:
-    """farmd, which starts the engine, and farm-web. Raises FarmError."""
-    # At once: systemd goes on with all of them also if this command is cut short.
+    """Restart farmd (which starts the engine), farm-web and farm-drain. Raises FarmError."""
+    # One command for all units: systemd then restarts all of them even if farmctl is interrupted.
     command = ["systemctl", "restart", "farmd", "farm-web", "farm-drain"]
-    with suppress(subprocess.TimeoutExpired):  # A busy server: who calls this waits for farmd.
+    with suppress(subprocess.TimeoutExpired):  # The server is busy; systemd goes on starting the units.
         done = subprocess.run(command, capture_output=True, text=True, timeout=_UNITS_S, check=False)
         if done.returncode:
             raise FarmError("farmd", f"it does not start: {done.stderr.strip()}", "See `journalctl -u farmd`")
@@ -276,7 +276,7 @@ def start_units() -> None:
 
 
 def _start(session: Session, name: str) -> None:
-    """Start the units, and wait until this server has its share."""
+    """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
     start_units()
     if not wait_until(lambda: session.client().status().data["phase"] == "serving", _SERVES_S):
         step = "See `farmctl status`. When it serves, `farmctl invite` prints the line for the next server"

@@ -74,12 +74,12 @@ _FAMILIES = {
 
 
 def build(arguments: Sequence[str] = ()) -> typer.Typer:
-    """farmctl with only the families of verbs among `arguments`, which takes half the time; without a verb with all."""
+    """Build the Typer app. To save time, import only the verbs' files that `arguments` need; without a verb, all."""
     app = typer.Typer(
         name="farmctl",
         help="Look at a farm and steer it, from any of its nodes.",
         epilog=_EPILOG,
-        # Prepares Typer for the shell's questions; otherwise it would only add two options for installing the answers.
+        # Only while the shell asks for completions. At other times this would just add two options to the help.
         add_completion="_FARMCTL_COMPLETE" in os.environ,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,

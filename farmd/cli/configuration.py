@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from farmd.client import Answer, Client
 
 _CHECK_S = 60.0
-"""Every server checks the files before any server takes them."""
+"""The timeout for a change. It is long, because the servers check the files before any server takes them."""
 _IN_FORCE_S = 60.0
 _VOTERS_S = 30.0
 _PROGRESS_S = 10.0
@@ -117,7 +117,7 @@ def confirm(session: Session, alone: AloneOption = False) -> None:
 
 
 def _text(file: Path | None) -> str | None:
-    """The text of `file`, checked here already, so that mistakes are told with its name."""
+    """The text of `file`. farmctl checks it before farmd does, so that an error names `file`."""
     if file is None:
         return None
     from farmd.config import farmfile
@@ -184,7 +184,7 @@ def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
         # Do not repeat an order that removes a server or changes keys. A person may run the command again.
         if wanted.keys() & {"remove", "keys"}:
             raise
-    # If farmd took the first order, it would refuse a second until that is confirmed.
+    # If farmd took the first order, it would refuse a second order until the first is confirmed.
     answer = client.compare_configuration(farm_toml=wanted["farm_toml"]) if wanted.get("confirm_s") else None
     if answer is None or answer.data["difference"]:
         answer = client.change_configuration(**wanted)
@@ -204,12 +204,12 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
         return "nothing has changed, so there is nothing to confirm"
-    left_s = now.get("confirm_left_s", newest["confirm_s"])  # The previous release does not say it.
+    left_s = now.get("confirm_left_s", newest["confirm_s"])  # An older farmd does not send this key.
     return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
 
 
 def _undoing(difference: str, left_s: int) -> str:
-    """What happens to a change that nobody confirms."""
+    """The sentence that says what farmd undoes if nobody confirms the change."""
     from farmd.revisions.files import KEYS
 
     lines = difference.splitlines()

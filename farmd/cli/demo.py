@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl demo`: the whole story on this machine, with what it measured."""
+"""`farmctl demo`: builds a farm on this machine, causes failures, and shows what clients saw."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl doctor`: preflight of this node, its interface and its switch. Works with farmd down."""
+"""`farmctl doctor`: checks this node, its interface and its switch. Works with farmd down."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def doctor(
 
 
 def render(findings: list[Finding], style: Style) -> str:
-    """The findings as text, in the order of their asking; each fix on a line of its own."""
+    """The findings as text, in the given order. Each fix is on a line of its own."""
     width = max((len(finding.check) for finding in findings), default=0)
     lines = []
     for finding in findings:

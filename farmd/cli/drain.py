@@ -24,7 +24,7 @@ _POLL_S = 0.5
 _MOVE_S = 120.0
 """A drain waits this long for another node to start a module that has moved."""
 _LEAVE_MORE_S = 120.0
-"""Beyond its time for connections, a leave may need this long: modules move, and other nodes leave first."""
+"""A leave may take this much longer than `--within`: modules move, and other nodes leave first."""
 _RESTART_S = 20.0
 """A leave waits this long for a farmd that starts again."""
 _AWAY = SILENT | {MemberState.JOINING}
@@ -44,7 +44,7 @@ class DrainProgress:
         return self.state == MemberState.DRAINED
 
     def is_news(self, last: DrainProgress | None) -> bool:
-        """Whether people want to read this after `last`: some clients come and go all the time."""
+        """Whether to print this after `last`. A count must have fallen by over 10%, because counts fluctuate."""
         if last is None or last.connections is None or self.connections is None or self.state != last.state:
             return self != last
         return self.connections < 0.9 * last.connections
@@ -188,12 +188,12 @@ def _follow_leave(session: Session, client: Client, seen: int, within_s: float) 
         except (DaemonUnreachable, PeerError, TimedOut) as error:
             if has_begun and answered_s < asked_s and not isinstance(error, TimedOut):
                 return  # farmd has ended, as it does without systemd once its node has left.
-            time.sleep(_POLL_S / 5)  # It may start again, as for another configuration. Then it goes on.
+            time.sleep(_POLL_S / 5)  # farmd may be restarting for a new configuration. The leave then goes on.
             continue
         if me is None:
             return  # The node has left. Its farmd still runs, outside the farm.
         current = DrainProgress(me["name"], me["state"], me["connections"])
-        # On its way out the node is in no view for a moment, as a node is that joins.
+        # A leaving node is in no view for a moment, so its state is JOINING. Do not show that state.
         if current != last and not has_begun and current.state != MemberState.JOINING:
             _show(session, current)
         last = current
@@ -266,13 +266,16 @@ def _wait(session: Session, client: Client, node: str, timeout_s: float | None, 
 
 
 def _served(client: Client, by: str = "") -> set[str]:
-    """The groups of which any node has clients, or the node `by`."""
+    """The groups in which the node `by` owns buckets; without `by`, those in which any node does."""
     members = (one for one in client.status().data["members"] if by in ("", one["name"]))
     return {share["group"] for one in members for share in one["groups"] if share["buckets"]}
 
 
 def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> None:
-    """A person who reads "drained" may switch the node off, so its databases must have moved. Raises TimedOut."""
+    """Wait until all `groups` are served again. Raises TimedOut.
+
+    A person who reads "drained" may switch the node off, so its databases must have moved by then.
+    """
     if not groups or not (moving := sorted(groups - _served(client))):
         return
     note(f"farmctl: waiting until another node serves {listed(moving)}")
@@ -282,7 +285,7 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
 
 
 def _progress(client: Client, node: str) -> DrainProgress | None:
-    """Where the drain stands, None while farmd does not answer: it may be restarted under a drain."""
+    """The progress of the drain. None if farmd does not answer: farmd may restart during a drain."""
     try:
         members = client.status().data["members"]
     except (DaemonUnreachable, TimedOut):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl drill`: a module of mode mirror goes to its other node and back, for real, and is timed.
+"""`farmctl drill`: moves a module of mode mirror to its other node and back, and measures the downtime.
 
-With `--standby` it stays where it is, and its other node shows that it could take over.
+With `--standby` the module does not move: the standby starts the application on a clone of its copy.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the nodes of mirror modules say of them, so that `farmctl status` shows a database on every server.
+"""Asks other nodes for the state of their mirror modules, so that `farmctl status` shows these on any server.
 
-farmctl asks them, as the console does. farmd's own status must never wait for another server.
+farmctl asks each node separately, as the console does, because farmd's own status must never wait for another server.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import in_its_name
+from farmd.base.phrases import with_node_name
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ _ASK_S = 2.0
 
 
 def ask_pairs(session: Session, status: FarmStatus) -> Said:
-    """Ask each other node that has a mirror module, unless it is silent anyway."""
+    """Get the status of each other node that has a mirror module. Nodes without heartbeats are not asked."""
     named = {node for nodes in status.get("pairs", {}).values() for node in nodes}
     others = [one for one in status["members"] if one["name"] in named and not one["self"]]
     said: dict[str, FarmStatus | str] = {one["name"]: f"{one['name']} is {one['state']}" for one in others}
@@ -45,7 +45,7 @@ def ask_pairs(session: Session, status: FarmStatus) -> Said:
 
 
 def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, ModuleData | str]]:
-    """Name and node of each mirror module elsewhere, and how it is there, or why that is not known."""
+    """Yield (module name, node, data) for mirror modules on other nodes. If there are no data, a text says why."""
     for name, nodes in status.get("pairs", {}).items():
         for node in (node for node in nodes if node in said):
             if isinstance(there := said[node], str):
@@ -56,7 +56,7 @@ def modules_of(status: FarmStatus, said: Said) -> Iterator[tuple[str, str, Modul
 
 
 def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
-    """`status`, and in it what the other nodes find wrong with their mirror modules; each problem once."""
+    """`status` plus the problems that other nodes report about their mirror modules, without duplicates."""
     if any(one.get("explains_all") for one in status["problems"]):
         return status
     theirs = [
@@ -66,10 +66,10 @@ def with_their_problems(me: str, status: FarmStatus, said: Said) -> FarmStatus:
         for problem in there["problems"]
         if node in status["pairs"].get(problem.get("module", ""), ())
     ]
-    known = {in_its_name(me, one["text"]) for one in status["problems"]}
+    known = {with_node_name(me, one["text"]) for one in status["problems"]}
     more: list[ProblemData] = []
     for node, problem in sorted(theirs, key=lambda one: one[1]["severity"] != "error"):
-        if (text := in_its_name(node, problem["text"])) not in known:
+        if (text := with_node_name(node, problem["text"])) not in known:
             known.add(text)
             more.append(problem | {"text": f"{node} says: {text}", "next_step": f"On {node}: {problem['next_step']}"})
     return status | {"problems": [*status["problems"], *more]}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exit codes, and how an error is told on stderr: what it is about, why, and what to do next."""
+"""Exit codes, and how an error is printed on stderr: what it is about, why, and what to do next."""
 
 from __future__ import annotations
 
@@ -54,18 +54,18 @@ _BY_CODE = {
 
 
 class Unhealthy(FarmError):
-    """The answer came, and it is that the farm is not healthy."""
+    """The command worked, and found that the farm, this server or a mirror is not healthy."""
 
     code = "unhealthy"
 
 
 def exit_code(error: FarmError) -> ExitCode:
-    """The exit code of `error`; whatever has none of its own is `FAILED`."""
+    """The exit code of `error`; `FAILED` if its kind has no exit code of its own."""
     return _BY_CODE.get(error.code, ExitCode.FAILED)
 
 
 def tell(error: FarmError, source: str | None = None) -> None:
-    """Write `error` to stderr as one paragraph; a ConfigError with its source lines, from its file or this `source`."""
+    """Write `error` to stderr. For a ConfigError also quote the wrong lines, from `source` or else from its file."""
     if isinstance(error, ConfigError):
         from farmd.config import excerpt
 
@@ -76,7 +76,7 @@ def tell(error: FarmError, source: str | None = None) -> None:
 
 
 def paragraph(subject: str, cause: str, next_step: str) -> str:
-    """Three parts, each a sentence of its own."""
+    """Format an error as `subject: cause. Next step.`"""
     return f"{subject}: {_sentence(cause)} {_sentence(next_step)}".rstrip()
 
 
@@ -85,5 +85,5 @@ def _sentence(text: str) -> str:
 
 
 def exit_code_table() -> str:
-    """The codes as they stand in `farmctl --help`."""
+    """The codes as a table for `farmctl --help`."""
     return "\n".join(f"  {code:>3}  {meaning}" for code, meaning in MEANING.items())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl events`: what happened, and what happens."""
+"""`farmctl events`: lists a node's past events, and follows new events."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ def events(
     count = limit or 100
     answer = client.events(-count if after is None else after, count)
     rows = [
-        (str(e["id"]), f"{age(e['at'], answer.generated_at)} ago", e["type"], _with_giver(e))
+        (str(e["id"]), f"{age(e['at'], answer.generated_at)} ago", e["type"], _text_with_author(e))
         for e in answer.data["events"]
     ]
     session.show(answer, table(("ID", "WHEN", "TYPE", "TEXT"), rows, right=("ID",)))
 
 
 def _follow(session: Session, client: Client, after: int) -> None:
-    """Print events forever. A farmd that is restarted meanwhile costs a remark, no event."""
+    """Print events forever. If farmd restarts, say so on stderr, and go on after the last printed event."""
     page: Sequence[EventData] = client.events(after, _PAGE).data["events"]
     while True:
         _print(session, page)
@@ -86,9 +86,9 @@ def _print(session: Session, page: Sequence[EventData]) -> None:
         if session.json:
             say_json(event, stream=True)
         else:
-            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_with_giver(event)}")
+            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_text_with_author(event)}")
 
 
-def _with_giver(event: EventData) -> str:
+def _text_with_author(event: EventData) -> str:
     by = event["data"].get("by")
     return f"{event['text']} (by {by})" if by else event["text"]

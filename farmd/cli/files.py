@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl check-config` and `keygen`: the farm's two files. Neither needs a daemon."""
+"""`farmctl check-config` and `keygen`: check a farm.toml, make a farm.key. Neither needs a daemon."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def keygen(
 
 
 def write_new(path: Path, data: bytes) -> None:
-    """A file with secrets: `path` with all of `data`, mode 0600, or not at all. Raises FarmError."""
+    """Create `path` with mode 0600 and write `data`. If the write fails, remove the file. Raises FarmError."""
     try:
         _write_new(path, data)
     except FileExistsError as error:

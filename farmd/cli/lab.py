@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl lab`: a whole farm on this machine, and the faults that it is there for."""
+"""`farmctl lab`: builds a whole farm on this machine, and injects faults into it."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def up(
 
 
 def _package_files(packages: Sequence[str]) -> list[Path]:
-    """Those that are files. Raises BadRequest if one is missing."""
+    """The .deb files among `packages`. Raises BadRequest if a file is missing."""
     files = [Path(one) for one in packages if one.endswith(".deb")]
     if missing := next((file for file in files if not file.is_file()), None):
         raise BadRequest("--package", f"there is no file {missing}", "Check the path; `make deb` writes into dist/")
@@ -129,7 +129,7 @@ def down(session: Session, name: NameOption = "lab") -> None:
     try:
         lab = Lab.open(name)
     except FarmError:
-        # Never written down, or by another version: what is left still carries the lab's name.
+        # The lab's plan is missing, or another version wrote it. The lab's name is enough to find what is left.
         lab = Lab(LabPlan(name=name))
     lab.down()
     _done(session, name, "down", f"lab {name} is gone")

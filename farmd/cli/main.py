@@ -24,7 +24,7 @@ _EVERYDAY = {
     "story": ("story", "story"),
     "events": ("events", "events"),
 }
-"""Orders that people and their scripts give all day, and where their functions are."""
+"""Orders that people and their scripts give all day, each with the file in this folder and the function that run it."""
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -42,7 +42,7 @@ def run(arguments: Sequence[str]) -> int:
         tell(error)
         return exit_code(error)
     except (ReaderGone, BrokenPipeError):
-        # What is still in the buffer has nowhere to go; without this the interpreter would complain at its end.
+        # Python flushes stdout at exit, and would print an error about the closed pipe. So let it write to /dev/null.
         with contextlib.suppress(OSError, ValueError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return ExitCode.READER_GONE
@@ -54,7 +54,7 @@ def run(arguments: Sequence[str]) -> int:
 def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
     """The order in `arguments`, if it is an everyday one with global options and switches only.
 
-    Such an order runs sooner than Typer has loaded. None: Typer is to read `arguments`, and to say what is wrong.
+    Running such an order takes less time than importing Typer. None: Typer must parse `arguments`.
     """
     session = Session.from_environment()
     words: list[str] = []

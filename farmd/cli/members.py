@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl remove`, `replace`, `rekey` and `third-vote`: who belongs to the cluster, and who decides between two."""
+"""`farmctl remove`, `replace`, `rekey` and `third-vote`: change the cluster's members, keys and third vote."""
 
 from __future__ import annotations
 
@@ -49,23 +49,23 @@ def remove(session: Session, node: NodeArgument, force: ForceOption = False, alo
     known = patient_client(session).configuration().data  # farmd may be restarting for an earlier call.
     is_out = node in known["former"]
     if is_out:
-        with _half_done(node):
+        with _advise_rerun(node):
             wait_in_force(session, known["revision"]["number"])
     member, others = _members(session, "" if is_out else node)
     if member["self"] and not is_out:
         raise Refused(f"node {node}", "a server cannot remove itself", "Run this on another one")
     _check_away(others, force)
     if not is_out:
-        session.client().compare_configuration(remove=node)  # A module may need it: that is told before anything ends.
+        session.client().compare_configuration(remove=node)  # If a module needs the node, fail before the drain.
         if member["state"] not in SILENT:
             _let_go(session, member, leaves=len(others) > 1)
         elif alone:
             give_up_lost(session)
-        # The last other server has no clients any more, and nobody else could change anything.
+        # With only two servers the change needs no majority: `node` is drained, and no third server can change files.
         alone_now = alone or (not others and member["state"] not in SILENT)
-        with _half_done(node), _or_keep(session, member):
+        with _advise_rerun(node), _undrain_if_refused(session, member):
             change(session, is_quiet=True, remove=node, alone=alone_now)
-    with _half_done(node):
+    with _advise_rerun(node):
         _rekey(session, others, alone=alone)
     wait_for_voters(session, f"{node} is no longer a member")
     tell_missing_vote(session)
@@ -127,8 +127,8 @@ def third_vote(
 
 
 @contextmanager
-def _half_done(node: str) -> Iterator[None]:
-    """Until the cluster has new keys, NODE knows those in use."""
+def _advise_rerun(node: str) -> Iterator[None]:
+    """Add to a PeerError or TimedOut that `remove` must be run again: `node` may still know the cluster's keys."""
     try:
         yield
     except (PeerError, TimedOut) as error:
@@ -137,8 +137,8 @@ def _half_done(node: str) -> Iterator[None]:
 
 
 @contextmanager
-def _or_keep(session: Session, member: MemberData) -> Iterator[None]:
-    """If the removal is refused, end the drain that was only for it. `member` is as it was before that drain."""
+def _undrain_if_refused(session: Session, member: MemberData) -> Iterator[None]:
+    """If the removal is refused, end the drain that `remove` began. `member` is the status before that drain."""
     node, was_drained_for_it = member["name"], member["state"] == MemberState.UP and member["role"] != Role.WITNESS
     try:
         yield
@@ -153,7 +153,7 @@ def _or_keep(session: Session, member: MemberData) -> Iterator[None]:
 
 
 def _members(session: Session, node: str) -> tuple[MemberData, Sequence[MemberData]]:
-    """The member `node`, and all others but this server."""
+    """The member `node` (the first member if `node` is ""), and all members except `node` and this server."""
     members = session.client().status().data["members"]
     found = next((member for member in members if member["name"] == node), members[0])
     if node and found["name"] != node:
@@ -171,7 +171,7 @@ def _check_away(others: Sequence[MemberData], force: bool) -> None:
 
 
 def _check_web(session: Session, names: Sequence[str]) -> None:
-    """Refused if one of these members, whose heartbeats come, does not answer."""
+    """Raise Refused if farm-web or farmd does not answer on one of these members, which all send heartbeats."""
     from farmd.joining.caller import only_heard
 
     mute = list(names)
@@ -183,7 +183,7 @@ def _check_web(session: Session, names: Sequence[str]) -> None:
                 mute.remove(name)
         return not mute
 
-    if not (wait_until(all_answer, _ANSWER_S) or all_answer()):  # The last try raises what a member says itself.
+    if not (wait_until(all_answer, _ANSWER_S) or all_answer()):  # `wait_until` hides errors; the last try raises them.
         raise only_heard("new keys", mute)
 
 
@@ -196,7 +196,7 @@ def _let_go(session: Session, member: MemberData, *, leaves: bool) -> None:
     there = changed(session, node=node).client()
     if member["role"] != Role.WITNESS:
         try:
-            there.drain(node, force=False, reason="it is removed")  # It knows which of its modules can move.
+            there.drain(node, force=False, reason="it is removed")  # That node knows which of its modules can move.
         except (DaemonUnreachable, PeerError, TimedOut):
             session.client().drain(node, force=False, reason="it is removed")
         except Refused as error:  # The --force of `remove` means something else.
@@ -217,8 +217,12 @@ def _wait_state(session: Session, node: str, states: Collection[str], within_s: 
 
 
 def _rekey(session: Session, others: Sequence[MemberData], **how: Any) -> None:
-    """Each step is on all servers before the next begins; also the last one of an earlier call."""
-    # The only server left may still need the vote of the last one that left, which will hear nothing any more.
+    """Replace the cluster's keys in three revisions: add the new keys, use them, drop the old keys.
+
+    Before each step, the previous revision must be in force on all servers that are not away. That includes the
+    first step, because the previous revision may be a step of an interrupted call.
+    """
+    # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: session.client().configuration().data["is_settled"], _EVERYWHERE_S):
         step = "Switch the removed server off, and run `farmctl ready NODE --alone` for this one"
         raise TimedOut("new keys", "this server still needs the vote of a server that was removed", step)

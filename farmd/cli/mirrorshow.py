@@ -17,7 +17,7 @@ _ANY = ("", "*", "0.0.0.0", "::")
 
 def summary(data: dict[str, Any]) -> str:
     """The text of `farmctl mirror status`: first the role and why, then the details."""
-    if not data["node"]:  # Its settings cannot be read.
+    if not data["node"]:  # The mirror's settings cannot be read.
         return f"{data['name']}  {data['role'].upper()}  {data['why']}"
     lines = [f"{data['name']}  node {data['node']}  {data['role'].upper()}  {data['why']}"]
     lines += _directories(data) + _copies(data)
@@ -25,7 +25,7 @@ def summary(data: dict[str, Any]) -> str:
         lines.append(f"  excluded    {', '.join(data['exclude'])}")
     if "cover_trouble" in data:
         lines.append(f"  trouble     {data['cover_trouble']}")
-    if "generation" not in data:  # It does not run, or does not answer.
+    if "generation" not in data:  # The mirror's agent does not run, or does not answer.
         return "\n".join(lines)
     peer = data["peer"]
     arbiter = "a majority of the farm's voters" if data["arbiter"].startswith("voters:") else data["arbiter"]

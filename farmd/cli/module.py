@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _FOLLOW_S = 0.5
 _QUIET_S = 2.0
-"""What a module waits for is told after so long: each start waits for something for a moment."""
+"""Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
 _LOG_EVENTS = 1000
 
 
@@ -161,7 +161,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
 
 
 def _other_node(session: Session, data: ModuleData) -> Client | None:
-    """None if it cannot be asked: not all farms' nodes take orders from each other."""
+    """A client for the module's peer. None if the peer cannot be asked, as in a farm without farm-web."""
     if "peer" not in data:
         return None
     there = replace(session, node=data["peer"]).client()
@@ -174,7 +174,7 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
 
 
 def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
-    """The module here, once it is healthy on the other node and this node follows. FarmError tells any other state."""
+    """Wait until the peer serves the module and this node is secondary. Returns the module here; raises FarmError."""
     mine, theirs = here.module(module).data, there.module(module).data
     peer, failure = mine["peer"], ""
 
@@ -231,7 +231,7 @@ def waitstate(
 
 
 def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
-    """The module when it is in the state `target`, or, with `ends_early`, when its application does not start."""
+    """Wait until the module is in the state `target` or, with `ends_early`, until its start fails. Raises TimedOut."""
     client = session.client()
     data = client.module(module).data
     tell_at_s, told = time.monotonic() + _QUIET_S, ""
@@ -257,7 +257,7 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
 
 
 def _patient(session: Session) -> Session:
-    """For an order that moves a module."""
+    """`session` with a timeout that is long enough for an order that moves a module."""
     return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
 
 

@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 _RETURN_S = 20.0
 _STOP_S = 60.0
 PROMOTION_S = 60.0
-"""More than a mirror's agent gives an order."""
+"""The timeout for an order that moves a module. It is longer than the timeout of the mirror's agent for an order."""
 _FIRST_S = 0.1
-"""farmd that starts again for a change still answers with the old modules for a moment."""
+"""The pause before the first poll: until farmd restarts for a change, it still answers with the old modules."""
 
 ConfigOption = Annotated[Path, typer.Option("--config", help="The farm.toml; its folder has the modules")]
 SetOption = Annotated[
@@ -154,13 +154,13 @@ def add(
             )
             raise BadRequest(str(source), "it is not one of the ready modules", step)
         text = f"module {name} is {done}: see `farmctl module show {name}`"
-        begins = bool(wanted.other) and _takes_orders(config)
-        if begins:
+        data_here = bool(wanted.other) and _takes_orders(config)
+        if data_here:
             text += f"\nWhen {wanted.other} has a copy, see whether it works: farmctl drill {name} --standby"
-        if not begins and not had_mirror and _has_mirror(folder):
+        if not data_here and not had_mirror and _has_mirror(folder):
             text += f"\nThen, on the server with the data: farmctl module prim {name} --accept first"
             note("farmctl: a new mirror's application does not start until you say which server has the right files")
-        put_in_force(session, config, text, name, there=True, begins=begins)
+        put_in_force(session, config, text, name, data_here=data_here)
 
 
 def _has_mirror(folder: Path) -> bool:
@@ -199,7 +199,7 @@ def remove(
                 then += "\nThe [[rule]] for its port is taken out of farm.toml: it would send clients to two databases"
             kept = modulestore.remove(config, module)
             put_in_force(
-                session, config, f"module {module} is removed; its files are in {kept}{then}", module, there=False
+                session, config, f"module {module} is removed; its files are in {kept}{then}", module, is_removed=True
             )
     except KeyboardInterrupt:
         note(f"farmctl: {module} stays stopped if it is still there: farmctl module start {module} --node all")
@@ -207,7 +207,7 @@ def remove(
 
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
-    """Refused if the module could be stopped, but then not removed."""
+    """Raise Refused if too many voters are away: `remove` would stop the module, and then fail to remove it."""
     voters = {one["name"] for one in members if one["voter"]}
     away = [one["name"] for one in members if one["voter"] and one["state"] in SILENT]
     if away and not has_majority(voters, voters.difference(away)):
@@ -221,7 +221,7 @@ def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
 
 
 def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str = "all servers") -> str:
-    """How a removed module's application goes on, and what its data need next, as the end of a text.
+    """The end of the message of `remove`: how to run the application without farmd, and where its data are.
 
     `copy` is the status of its mirror here. Raises Refused if the other server may have newer data, and does not
     answer: after the removal nothing would know which copy counts.
@@ -272,7 +272,7 @@ def _newest(copy: Mapping[str, Any]) -> str:
 
 
 def _stop(session: Session, client: Client, module: str, config: Path) -> None:
-    """On all servers."""
+    """Order all servers to stop the module, and wait until it has stopped here. Raises FarmError."""
     servers = [client]
     if _takes_orders(config):
         servers += [replace(session, node=one["name"]).client() for one in _members(session) if not one["self"]]
@@ -283,7 +283,7 @@ def _stop(session: Session, client: Client, module: str, config: Path) -> None:
         except FarmError:
             if server is client:
                 raise
-            # One that is away learns of it when it is back.
+            # A server that is away learns of the removal when it is back.
     if not wait_until(lambda: client.module(module).data["state"] == "STOP", _STOP_S):
         step = f"End it with `farmctl module forcestop {module}`, then remove it again"
         raise TimedOut(f"module {module}", f"it has not stopped within {_STOP_S:g} s", step)
@@ -296,24 +296,27 @@ def _runs(client: Client, module: str) -> bool:
         return False
 
 
-def put_in_force(session: Session, config: Path, text: str, name: str, *, there: bool, begins: bool = False) -> None:
-    """Put the files in force, on all servers if these take orders from each other, and wait until it is so here.
+def put_in_force(
+    session: Session, config: Path, text: str, name: str, *, is_removed: bool = False, data_here: bool = False
+) -> None:
+    """Put this server's files in force, wait for the module `name` here, and print `text`.
 
-    `there`: the module `name` should run afterwards. `begins`: if its mirror is new, this server's files count.
+    If the servers take orders from each other, all of them get the files. `is_removed`: wait until the module is gone.
+    `data_here`: if the module's mirror is new, this server's data become its first content.
     """
     others = [] if _takes_orders(config) else [one["name"] for one in _members(session) if not one["self"]]
     try:
         if _takes_orders(config):
-            first = {"data_of": name, "data_on": session.client().configuration().node} if begins else {}
+            first = {"data_of": name, "data_on": session.client().configuration().node} if data_here else {}
             change(session, is_quiet=True, **first)
         else:
             session.client().reload()
     except DaemonUnreachable as error:
         cause = f"its files are changed, but farmd does not run and cannot use them ({error.cause})"
         raise DaemonUnreachable(f"module {name}", cause, error.next_step) from None
-    if begins:
+    if data_here:
         wait_until(lambda: _runs(session.client(), name), _STOP_S)
-    data = _wait(session, name, there=there, patient=not others)
+    data = _wait(session, name, is_removed=is_removed, patient=not others)
     if not session.json:
         say(text)
     if data is not None and not others:
@@ -327,7 +330,10 @@ def put_in_force(session: Session, config: Path, text: str, name: str, *, there:
 
 
 def refuse_other_edits(session: Session, config: Path, module: str) -> None:
-    """All files of this server come into force together. Somebody else's unfinished edit must not be among them."""
+    """Raise Refused if a file outside of `module` has an edit that is not applied.
+
+    All files of this server come into force together, so a change of the module would apply that edit, too.
+    """
     if not _takes_orders(config):
         return
     try:
@@ -336,32 +342,35 @@ def refuse_other_edits(session: Session, config: Path, module: str) -> None:
         place = error.subject.partition("modules/")[2]
         if error.code != ConfigError.code or config.name in error.subject or (place and place.split("/")[0] != module):
             raise  # `remove` would stop the module on all servers, and only then be refused.
-        return  # This very module has the mistake.
+        return  # The mistake may be in this module, which the caller is about to replace or remove.
     if others := [file for file in edits if not file.startswith(f"modules/{module}/")]:
         step = "See `farmctl diff`; then run `farmctl apply`, or take the edit back"
         raise Refused(", ".join(others), "it has an edit on this server that nobody has applied", step)
 
 
 def _takes_orders(config: Path) -> bool:
-    """Whether the servers of this cluster take orders from each other: `farmctl init` has made it."""
+    """Whether the servers of this cluster take orders from each other. They do if `farmctl init` made the cluster."""
     from farmd.revisions.files import AUTHORITY
 
     return (config.parent / AUTHORITY).exists()
 
 
-def _wait(session: Session, name: str, *, there: bool, patient: bool) -> ModuleData | None:
-    """The module when farmd knows it; with `patient`, when it is ready, or will not be so by itself."""
+def _wait(session: Session, name: str, *, is_removed: bool, patient: bool) -> ModuleData | None:
+    """Wait until farmd lists the module, or with `is_removed` no longer does. Returns the module as last seen.
+
+    With `patient`, also wait until the module is ready, has trouble, or waits for something. A timeout is no error.
+    """
     client = session.client()
     data: ModuleData | None = None
 
     def is_settled() -> bool:
         nonlocal data
         data = next((one for one in client.modules().data["modules"] if one["name"] == name), None)
-        if not there:  # Its directories are ordinary ones when it has no mirror any more.
+        if is_removed:  # Wait for the mirror's removal, too: only then are its directories ordinary ones again.
             return data is None and all(one["name"] != name for one in client.mirrors().data["mirrors"])
         if data is None:
             return False
-        waits = data["waits_for"] and data["mode"] != "light"  # Nodes agree soon who runs it.
+        waits = data["waits_for"] and data["mode"] != "light"  # In mode light the nodes soon choose who runs it.
         return bool(not patient or data["readiness"] == "Ready" or data["trouble"] or waits)
 
     time.sleep(_FIRST_S)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from farmd.model.answers import ModuleData, PlanData
 
 _PLAN_S = 30.0
-"""A busy server takes its time to say where a service has its data."""
+"""The timeout for a plan. On a busy server, farmd needs long to find a service's data."""
 
 
 def add_ready(
@@ -55,7 +55,7 @@ def show_ready(session: Session) -> None:
 
 
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
-    """Raises Refused where a second site was meant, and the module of this `name` would lose the VIPs of the first."""
+    """Raise Refused if a module `name` exists with other VIPs than `vip`: replacing it would drop those VIPs."""
     if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
         cause = f"a module of this name exists already, and no node would serve {', '.join(lost)} any more"
         step = (
@@ -75,7 +75,7 @@ def _plan(session: Session, name: str, module: str, wanted: ReadyWishes) -> Plan
         wanted = replace(wanted, vip=vips[0])
     modules = client.modules().data["modules"]
     refuse_lost_vips(modules, module, wanted.vip)
-    if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan is for a first copy.
+    if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan assumes a new mirror.
         step = f"To change it run `farmctl module edit {module}`. For another module, add --name NAME"
         raise Refused(f"module {module}", "it exists already", step)
     return client.plan_module(name, wanted).data

@@ -38,7 +38,7 @@ def _trouble_of(module: ModuleData) -> str:
 
 
 def condition(module: ModuleData) -> str:
-    """`web is UP (Ready)`, and what is wrong; or `web stopped for good`, with the cause, also while it still ends."""
+    """A sentence such as `web is UP (Ready)`, with what is wrong. If the module has `trouble`, only that is said."""
     if module["trouble"]:
         return f"{module['name']} {module['trouble']}"
     more = _trouble_of(module)

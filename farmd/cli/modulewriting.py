@@ -85,19 +85,19 @@ def edit(
             return
         with modulestore.undone_if_refused(config, module):
             modulestore.add(config, draft, macros, module)
-            put_in_force(session, config, f"module {module} is in force as it is now", module, there=True)
+            put_in_force(session, config, f"the change of module {module} is in force", module)
 
 
 @verb()
 def undo(session: Session, module: NameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
-    """Take the last change of a module back, or its removal."""
+    """Undo a module's last change, or bring a removed module back."""
     from farmd.config import modulestore
 
     refuse_other_edits(session, config, module)
     before = modulestore.earlier(config, module)
     with modulestore.undone_if_refused(config, module):
         modulestore.add(config, before, {}, module)
-        put_in_force(session, config, f"module {module} is as it was before", module, there=True)
+        put_in_force(session, config, f"module {module} is as it was before", module)
 
 
 @verb()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How Typer reads what stands behind a verb: its own options, and the global ones, accepted before it and after it."""
+"""Registers verbs and their options with Typer. The global options are accepted before a verb and after it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from farmd.cli.session import ALL, VERBS, Session, on_all
 
 _COMPLETION_TIMEOUT_S = 0.2
 
-# readable=False: Typer would call a socket that we may not read a usage error; we say what it is.
+# readable=False: Typer would report an unreadable socket as a usage error. The client raises NotPermitted instead.
 SocketOption = Annotated[
     Path | None,
     typer.Option("--socket", metavar="PATH", readable=False, help="farmd's API socket  [env: FARMCTL_SOCKET]"),
@@ -48,8 +48,8 @@ YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for con
 def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
     """Add a verb to `app`, with the global options beside its own.
 
-    A global option that the function defines itself (such as `timeout`) is the function's. Everyday verbs name `typer`
-    in their annotations, but do not load it.
+    A parameter of the function (such as `timeout`) replaces the global option of that name. Everyday verbs name `typer`
+    in their annotations without importing it, so this function supplies that name.
     """
     own = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own}
@@ -81,7 +81,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
 
 
 def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """A person in the wrong one of two terminals would have the only data replaced by an empty copy."""
+    """At a terminal, confirm `--accept first`: on the wrong server it replaces the only data by an empty copy."""
     if accept == "first" and not yes and sys.stdin.isatty():
         here = session.node or platform.node()
         agree(f"{here}'s files of {what} replace the other server's. Go on?")
@@ -114,7 +114,7 @@ def _node_names(incomplete: str) -> list[str]:
 
 
 def family(about: str, *verbs: Callable[..., None]) -> typer.Typer:
-    """A command with verbs of its own, in the order of its help. Without a verb it shows that."""
+    """A command with verbs of its own, in the order of its help. Without a verb it prints its help."""
     app = typer.Typer(help=about, rich_markup_mode=None)
 
     @app.callback(invoke_without_command=True)

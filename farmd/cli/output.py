@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How answers look: aligned tables without lines, relative times, colour that only underlines words, JSON.
+"""Formats answers: aligned tables, relative times, JSON. Colour only stresses what the words say anyway.
 
-stdout carries data and nothing else; everything that talks about the data goes to stderr.
+stdout carries data and nothing else; warnings, errors and progress go to stderr.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ class Style:
 
 
 def wants_colour(environment: Mapping[str, str], no_color: bool) -> bool:
-    """Whether stdout may carry colour: a terminal, and nobody said no (https://no-color.org)."""
+    """Whether stdout may carry colour: it is a terminal, and colour is not switched off (https://no-color.org)."""
     return not (no_color or environment.get("NO_COLOR") or environment.get("TERM") == "dumb") and sys.stdout.isatty()
 
 
 class ReaderGone(Exception):
-    """The program that read our stdout has closed it. Not an OSError, so that nobody on the way up takes it for one."""
+    """The program that read our stdout has closed it. Not an OSError, so that no `except OSError` catches it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A line that was kept: for stdout if it is data."""
+    """A line that `kept` has captured. It belongs on stdout if `is_data`, else on stderr."""
 
     text: str
     is_data: bool
@@ -53,7 +53,7 @@ _kept: ContextVar[list[Piece] | None] = ContextVar("kept", default=None)
 
 @contextlib.contextmanager
 def kept() -> Iterator[list[Piece]]:
-    """Keep what this thread says instead of showing it."""
+    """Capture what this thread passes to `say` and `note`, instead of printing it."""
     pieces: list[Piece] = []
     token = _kept.set(pieces)
     try:
@@ -63,13 +63,13 @@ def kept() -> Iterator[list[Piece]]:
 
 
 def replay(pieces: Sequence[Piece]) -> None:
-    """Show what was kept."""
+    """Print the lines that `kept` has captured."""
     for piece in pieces:
         (say if piece.is_data else note)(piece.text)
 
 
 def say(text: str) -> None:
-    """A line of data. Raises ReaderGone when nobody reads it any more."""
+    """Print a line of data to stdout. Raises ReaderGone if the pipe is closed."""
     if (keep := _kept.get()) is not None:
         keep.append(Piece(text, is_data=True))
         return
@@ -80,7 +80,7 @@ def say(text: str) -> None:
 
 
 def note(text: str) -> None:
-    """A remark to the person at the terminal."""
+    """Print a remark for people to stderr."""
     if (keep := _kept.get()) is not None:
         keep.append(Piece(text, is_data=False))
         return
@@ -88,7 +88,7 @@ def note(text: str) -> None:
 
 
 def warn(warnings: Sequence[str]) -> None:
-    """The warnings of an answer."""
+    """Print the warnings of an answer to stderr."""
     for warning in warnings:
         note(f"farmctl: warning: {warning}")
 
@@ -146,5 +146,5 @@ def age(at: str | None, now: str) -> str:
 
 
 def local_clock(at: str, form: str = "%H:%M:%S") -> str:
-    """The time of day of `at` in this machine's zone, or more of it."""
+    """Format `at` (RFC 3339) in this machine's time zone; by default only the time of day."""
     return datetime.fromisoformat(at).astimezone().strftime(form)

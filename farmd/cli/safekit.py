@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`safekit` as scripts of SafeKit's packages call it: the few commands that they need, carried out by farmd.
 
-People use `farmctl module`. A command that is not here says so and fails, so that a script notices.
+People use `farmctl module`. An unsupported command fails with a message, so that a script notices.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def main() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Carry out one command; its exit status. Raises FarmError."""
+    """Carry out one command, and return its exit status. Raises FarmError."""
     if arguments[:1] == ["-r"]:
         arguments = arguments[1:]  # `-r` runs one of SafeKit's inner commands.
     call = _Call(arguments)
@@ -113,7 +113,7 @@ def _open_traffic(call: _Call) -> int:
 
 
 def _xpath(call: _Call) -> int:
-    """`//a/b[@name='X']/@value` of a file, one match a line; status 1 without any."""
+    """Print each match of an XPath such as `//a/b[@name='X']/@value` in a file. Returns 1 if no element matches."""
     from xml.etree import ElementTree  # The file is `safeconf.xml`, which farmd wrote.
 
     if len(call.words) != 3:

@@ -29,12 +29,12 @@ ALL = "all"
 """`--node all`: every member."""
 
 VERBS: dict[Callable[..., None], dict[str, Any]] = {}
-"""What Typer is to know of each verb, and whether it takes `--node`."""
+"""For each verb: its settings for Typer, and whether it takes `--node`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """The global options as one invocation has them."""
+    """The global options of one run of farmctl."""
 
     socket: Path
     node: str | None = None
@@ -56,7 +56,7 @@ class Session:
         no_color: bool = False,
         timeout: float | None = None,
     ) -> Session:
-        """This session with the options that were given on top."""
+        """A copy of this session, in which the given options replace the present ones."""
         return replace(
             self,
             socket=socket or self.socket,
@@ -72,7 +72,7 @@ class Session:
         return Style(wants_colour(os.environ, self.no_color))
 
     def client(self) -> Client:
-        """farmd behind our socket."""
+        """A client for this session's socket and node. Waits for a farmd that systemd has just started."""
         from farmd.client import Client
 
         wait_for_start(self.socket)
@@ -118,9 +118,9 @@ def _is_unit_active() -> bool:
 
 
 def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
-    """Make a function a verb, with its name, or `name`. It gets a Session first.
+    """Mark a function as a verb. Its first parameter is a Session. The setting `name` overrides the function's name.
 
-    `any_node`: it takes `--node`. The others need files or rights of this server.
+    `any_node`: the verb takes `--node`. Verbs without it need files or rights of this server.
     """
 
     def note_settings(function: V) -> V:
@@ -131,9 +131,9 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
 
 
 def on_all(session: Session, verb: Callable[[Session], None]) -> None:
-    """Run `verb` for every member at once, and show what each says, in their order.
+    """Run `verb` for every member at once, and print the outputs in the order of the members.
 
-    Raises the first FarmError when all are done; the others are told.
+    Raises the first FarmError when all members are done. Further errors are printed.
     """
     from concurrent.futures import ThreadPoolExecutor
 
@@ -159,12 +159,15 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
         raise first
 
 
-def wait_until(is_so: Callable[[], bool], within_s: float) -> bool:
-    """Ask again and again, at most so long; whether it is so. A farmd that does not answer may be starting again."""
+def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
+    """Poll `condition` for at most `within_s`. Returns whether it became true.
+
+    A FarmError counts as false, because farmd may be restarting. Only NotFound is raised.
+    """
     deadline = time.monotonic() + within_s
     while True:
         try:
-            if is_so():
+            if condition():
                 return True
         except NotFound:
             raise

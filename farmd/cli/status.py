@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl status`: is it healthy, and if not, what and since when. And `farmctl module list`."""
+"""`farmctl status`: shows whether the farm is healthy, and what is wrong. Also `farmctl module list`."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def _is_explained(status: FarmStatus) -> bool:
 
 
 def _failures(status: FarmStatus) -> list[str]:
-    """What keeps clients, or a server, from being served."""
+    """The reasons why a mirror, a service, a module or a node does not serve."""
     dark = [each for each in status.get("mirrors", ()) if each["wanted"] and not each["serving"]]
     reasons = [f"mirror {each['name']}: {each['why']}" for each in dark]
     split = (each["name"] for each in status.get("mirrors", ()) if each["wanted"] and each.get("split"))
@@ -141,8 +141,8 @@ def _failures(status: FarmStatus) -> list[str]:
         reasons.append("this node has no lease")
     for member in status["members"]:
         if member["role"] == Role.NODE and member["state"] not in _GOOD_STATES:
-            is_so = "has left the farm" if member["state"] == MemberState.LEFT else f"is {member['state']}"
-            reasons.append(f"{member['name']} {is_so}")
+            state_text = "has left the farm" if member["state"] == MemberState.LEFT else f"is {member['state']}"
+            reasons.append(f"{member['name']} {state_text}")
         else:
             reasons += _hindered(member)
     return list(dict.fromkeys(reasons))
@@ -157,7 +157,7 @@ def _unserved(status: FarmStatus) -> Iterator[str]:
 
 
 def _hindered(member: MemberData) -> Iterator[str]:
-    """What a member does not serve. One that recovers and has clients again is healthy."""
+    """A sentence for each group in which `member` is hindered, unless it is recovering and gets clients again."""
     for share in member["groups"]:
         why = share.get("hindrance")
         if why and not share["effective_weight"]:
@@ -169,7 +169,7 @@ def _hindered(member: MemberData) -> Iterator[str]:
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
-    """The modules on this node, and mirror modules on the other nodes. Their problems have the next steps."""
+    """The table of this node's modules and other nodes' mirror modules. Next steps are left to `_problems`."""
     modules, now = answer.data.get("modules", []), answer.generated_at
     if not said:
         return modules_table(modules, now, style, with_steps=False) if modules else ""
@@ -196,7 +196,7 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     drills = [one for one in status.get("drills", []) if one["module"] in here]
     modules = [*status.get("modules", []), *(one for *_, one in modules_of(status, said or {}))]
     trials = [one["trial"] for one in modules if not isinstance(one, str) and one.get("trial", {}).get("at")]
-    last_trials = [one for one in trials if one["good"]]  # One that failed is among the problems.
+    last_trials = [one for one in trials if one["good"]]  # A failed trial is among the problems.
     blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in (*drills, *last_trials)]
     return "\n\n".join(block for block in blocks if block)
 
@@ -257,7 +257,7 @@ def _facts(status: FarmStatus, now: str) -> str:
 
 
 def _voters(status: FarmStatus) -> str:
-    """The voters in force; "" if all members vote and should go on so."""
+    """The voters in force; "" if all members vote, and no change of the voters is under way."""
     names = [member["name"] for member in status["members"] if member["voter"]]
     if "voter_change" in status:
         return f"{', '.join(names)} (a change of the voters has not ended)"
@@ -269,7 +269,7 @@ def _story(status: FarmStatus, now: str) -> str:
     if not (told := status.get("stories", [])):
         return ""
     text = told[-1]["text"]
-    if not status["problems"]:  # A trouble can end after its story.
+    if not status["problems"]:  # The problem that the story mentions has ended since.
         text = text.partition(" It is not healthy yet")[0]
     return f"{age(told[-1]['at'], now)} ago: {text} (farmctl story {told[-1]['id']})"
 
@@ -342,7 +342,7 @@ def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: 
 
 
 def _print_what_runs(session: Session) -> None:
-    """Without an engine farmd knows nothing of the farm, and has no lease. But modules and mirrors may run on."""
+    """Print modules and mirrors when farmd gives no status. They may still run although the engine is down."""
     if session.json:
         return
     with suppress(FarmError):  # farmd itself does not answer.
@@ -370,7 +370,7 @@ def _watch(session: Session, every_s: float) -> None:
 
 
 def _wait_until_healthy(session: Session, wait_s: float) -> tuple[Answer[FarmStatus], Said]:
-    """The first healthy status, or the last one when the time is up; if there was none, the reason for that."""
+    """The first healthy status, or the last one when the time is up; raises the error if the last request failed."""
     deadline = time.monotonic() + wait_s
     told = ""
     while True:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl support`: one file with everything that somebody needs to help from afar."""
+"""`farmctl support`: writes the status and logs of all servers into one archive, for remote support."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ def trace(
 
     arguments = ["--config", str(config), "--rate", str(rate), "--seconds", str(seconds)]
     arguments += _checked(client, vip, verdict or [])
-    farmfile.load(config)  # so that what is wrong with it is told as `check-config` tells it
+    farmfile.load(config)  # Report mistakes in the file as `check-config` does.
     arguments += [] if limit is None else ["--limit", str(limit)]
     arguments += [] if pcap is None else ["--pcap", str(pcap.absolute())]
     with _tracer(arguments) as lines:
@@ -79,7 +79,7 @@ def trace(
 
 
 def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[str]:
-    """Options that the tracer gets as they are; BadRequest for what it would not understand."""
+    """Check these options, and return them as arguments for the tracer. Raises BadRequest."""
     checked = []
     try:
         checked += ["--client", str(ip_network(client, strict=False))] if client else []
@@ -99,13 +99,13 @@ def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[s
 
 @contextmanager
 def _tracer(arguments: list[str]) -> Iterator[Iterator[str]]:
-    """The lines of the process that traces. It ends with us, and its probes with it."""
+    """Start the tracer process, and yield its output lines. Leaving the context ends the process and its probes."""
     with tempfile.TemporaryFile("w+") as complaints:
         command = [sys.executable, "-P", "-m", "farmd.trace", *arguments]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=complaints, text=True) as process:
             assert process.stdout is not None  # we asked for a pipe
             try:
-                yield _whole(process, process.stdout, complaints)
+                yield _output_lines(process, process.stdout, complaints)
             finally:
                 process.terminate()
                 with suppress(subprocess.TimeoutExpired):
@@ -113,20 +113,20 @@ def _tracer(arguments: list[str]) -> Iterator[Iterator[str]]:
                 process.kill()
 
 
-def _whole(process: subprocess.Popen[str], output: IO[str], complaints: IO[str]) -> Iterator[str]:
-    """Every line of `output`; FarmError, with what it printed, if the process ends without a last word."""
+def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: IO[str]) -> Iterator[str]:
+    """Yield each line of `output`. If the tracer fails without an error event, print its stderr and raise FarmError."""
     last = ""
     for line in output:
         last = line
         if json.loads(line)["type"] == "error":
-            _repeat(complaints)
+            _print_stderr(complaints)
         yield line
     if process.wait() != 0 and '"error"' not in last:
-        _repeat(complaints)
+        _print_stderr(complaints)
         raise FarmError("the tracer", f"it ended with status {process.returncode}", "Report it with the lines above")
 
 
-def _repeat(complaints: IO[str]) -> None:
+def _print_stderr(complaints: IO[str]) -> None:
     complaints.seek(0)
     for line in complaints.read().splitlines()[-_LAST_LINES:]:
         note(line)

@@ -44,7 +44,7 @@ def upgrade(
     session: Session,
     packages: Annotated[list[Path], typer.Argument(metavar="FILE.deb", readable=False, help="farmd's package")],
     force: Annotated[
-        bool, typer.Option("--force", help="Also if something is not healthy; servers that are away keep their version")
+        bool, typer.Option("--force", help="Even if something is not healthy; servers that are away keep their version")
     ] = False,
 ) -> None:
     """Install another version of farmd, server after server.
@@ -68,7 +68,7 @@ def upgrade(
             "Fix that first: `farmctl status` says how. To upgrade without fixing it, use --force",
         )
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.
-    away = [member["name"] for member in members if member["state"] in SILENT]  # None without --force.
+    away = [member["name"] for member in members if member["state"] in SILENT]
     new = _identity(package)
     for member in members:
         name = member["name"]
@@ -91,7 +91,7 @@ def upgrade(
 
 
 def _identity(package: Path) -> tuple[str, str]:
-    """What a server that has this package says of its version and its files. The first server refuses what is none."""
+    """The version and checksum that a server reports once it has `package`. The first server refuses a bad file."""
     asked = (["--field", str(package), "Version"], ["--info", str(package), "md5sums"])
     version, sums = (subprocess.run(["dpkg-deb", *one], capture_output=True, check=False).stdout for one in asked)
     return version.decode().strip(), hashlib.sha256(sums).hexdigest()
@@ -104,7 +104,7 @@ def _send(client: Client, data: bytes) -> None:
 
 
 def _ask(client: Client, within_s: float) -> dict[str, Any]:
-    """What a server says of its upgrade. Its farmd may start again for one, and be cut off in the middle of a word."""
+    """A server's upgrade state. Retries for `within_s`, because an upgrade restarts that server's farmd."""
     deadline = time.monotonic() + within_s
     while True:
         try:
@@ -116,7 +116,7 @@ def _ask(client: Client, within_s: float) -> dict[str, Any]:
 
 
 def _follow(client: Client, name: str) -> str:
-    """Until it is done. Raises FarmError if the server went back."""
+    """Wait for a server's upgrade, and return its new version. Raises FarmError if the upgrade fails or is undone."""
     deadline = time.monotonic() + _SERVER_S
     last = ""
     while time.monotonic() < deadline:

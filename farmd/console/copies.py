@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
-from farmd.base.phrases import in_its_name
+from farmd.base.phrases import with_node_name
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import say
 from farmd.model.answers import MirrorData
@@ -83,7 +83,7 @@ class CopyPair:
             return progress(resync)
         if self.silent:
             return say("data.silent", node=self.silent)
-        return in_its_name(self.holder, self.named(str(self.told[self.holder]["why"])))
+        return with_node_name(self.holder, self.named(str(self.told[self.holder]["why"])))
 
     def named(self, text: str) -> str:
         """`text` of a mirror with the servers' names for its `node 1` and `node 2`."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from farmd.base.phrases import in_its_name
+from farmd.base.phrases import with_node_name
 from farmd.console import storypage
 from farmd.console.seen import Seen
 from farmd.console.texts import say
@@ -122,6 +122,6 @@ def _line(seen: Seen, at: datetime, nodes: list[str], event: EventData) -> Event
     mark = "down" if any(word in last for word in _BAD) else "served" if any(word in last for word in _GOOD) else ""
     by, story = str(event["data"].get("by", "")), str(event["data"].get("story", ""))
     named = "" if len(nodes) == len(seen.events) > 1 else ", ".join(nodes)
-    text = event["text"] if len(nodes) > 1 else in_its_name(nodes[0], event["text"])
+    text = event["text"] if len(nodes) > 1 else with_node_name(nodes[0], event["text"])
     text = seen.sentence(text, by, str(event["data"].get("user", "")))
     return EventLine(at.astimezone(), mark, named, text, by, storypage.href(story) if story else "")

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
-from farmd.base.phrases import in_its_name
+from farmd.base.phrases import with_node_name
 from farmd.console.board import ServiceKind, Slab, Statement, services, slabs, state_of
 from farmd.console.copies import CopyPair, pairs
 from farmd.console.seen import GONE, Seen
@@ -154,7 +154,7 @@ def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
 def to_mend(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
     """What `node` says is wrong: one order with one button. The page `here` needs no way to itself."""
     act = way_out(seen, node, problem)
-    text = seen.sentence(in_its_name(node, problem["text"]))
+    text = seen.sentence(with_node_name(node, problem["text"]))
     return Statement("next", "", text, _how(problem), None if act[1] == here else act)
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut
 from farmd.cli.main import run
-from farmd.cli.members import _or_keep
+from farmd.cli.members import _undrain_if_refused
 from farmd.cli.session import Session
 from farmd.model.answers import FarmStatus, MirrorData
 from tests.unit.fakefarmd import Served, farm_status, line_of, running_farmctl, serving
@@ -251,7 +251,7 @@ def test_a_refused_removal_leaves_the_node_as_it_was(farm: Served, before: str) 
     there["state"] = before
     member = there.copy()
     there["state"] = "drained"
-    with pytest.raises(Refused), _or_keep(Session(socket=farm.path), member):
+    with pytest.raises(Refused), _undrain_if_refused(Session(socket=farm.path), member):
         raise Refused("the configuration", "somebody else is changing it right now", "Wait")
     assert there["state"] == before
 

@@ -235,22 +235,22 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
     monkeypatch.setattr(cluster, "start_units", lambda: status.update(farm="web", phase="serving"))
     vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
-    assert not cluster._is_done(session, vip)
+    assert not cluster._is_member_already(session, vip)
     first, second = NewMember("node1", 0, str(own)), NewMember("node2", 1, str(other))
     text = farmtext.with_member(farmtext.first("web", first, vip, 443, None), second)
     (tmp_path / "farm.toml").write_text(text + '\n[node]\nname = "node1"\n')
-    assert not cluster._is_done(session, ip_address("192.0.2.13")), "another cluster's"
-    assert cluster._is_done(session, vip)
+    assert not cluster._is_member_already(session, ip_address("192.0.2.13")), "another cluster's"
+    assert cluster._is_member_already(session, vip)
     assert status["phase"] == "serving", "the first time was cut short before farmd started again"
-    assert cluster._is_done(session, other)
+    assert cluster._is_member_already(session, other)
     assert ["nothing to do" in text for text in done] == [False, True]
     with pytest.raises(Refused, match="serves other ports there"):
-        cluster._is_done(session, vip, 80)
+        cluster._is_member_already(session, vip, 80)
     status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
     with pytest.raises(Refused, match="out of the cluster"):
-        cluster._is_done(session, vip)
+        cluster._is_member_already(session, vip)
     status["problems"] = []
-    assert cluster._is_done(session, vip, 443)
+    assert cluster._is_member_already(session, vip, 443)
 
 
 def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -356,7 +356,7 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(f"farmd.{name}", MagicMock())
     for name in ("doctor.examine.bare", "cli.cluster._stop_web", "cli.cluster.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
-    monkeypatch.setattr(cluster, "_is_done", lambda *_: False)
+    monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
     monkeypatch.setattr("farmd.joining.founding.address_beside", lambda _: "192.0.2.12")
     problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock()

@@ -102,7 +102,7 @@ def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> None:
 
 
 def load(path: Path, mirror: bytes) -> Bitmap:
-    """The bitmap that the journal holds. Raises OSError, and JournalDamaged, also if there is no journal."""
+    """The bitmap that the journal holds. Raises OSError, or JournalDamaged if the journal is damaged or missing."""
     if not path.exists():
         raise JournalDamaged("there is no journal")
     with closing(JournalFile(path, mirror)) as file:

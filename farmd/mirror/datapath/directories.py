@@ -75,7 +75,7 @@ def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
         folder = record.parent
         was_watched = (folder / mirrorfile.WANTED).exists() and not (folder / UNWATCHED).exists()
         if at_boot and was_watched and not covers.had_cover(folder):
-            set_watched(folder, is_so=False)
+            set_watched(folder, is_watched=False)
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
@@ -83,10 +83,10 @@ def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
 
-def set_watched(folder: Path, *, is_so: bool) -> None:
-    """Remove the file UNWATCHED if `is_so`, else make it. Errors are ignored: a bad disk must not stop the caller."""
+def set_watched(folder: Path, *, is_watched: bool) -> None:
+    """Remove the file UNWATCHED if `is_watched`, else make it. Ignores errors: a bad disk must not stop the caller."""
     with contextlib.suppress(OSError):
-        if is_so:
+        if is_watched:
             (folder / UNWATCHED).unlink()
         else:
             (folder / UNWATCHED).touch(mode=0o600)

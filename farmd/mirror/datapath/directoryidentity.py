@@ -63,8 +63,8 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
 def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[str, int]) -> None:
     """Before this node holds a copy: raise Refused if a directory is not the one that `mirror create` has found.
 
-    Without this check: 1. the owner of the folder above renames a folder of root's to the directory's name; 2. the
-    first resync empties that folder.
+    Without this check: 1. A user who owns the parent directory renames another directory in it, which belongs to root,
+    to the replicated directory's name. 2. The first resync deletes root's files, which that user could not delete.
     """
     for each in config.directories:
         if each.created_with and each.created_with != label(directories[each.path]):
@@ -107,10 +107,10 @@ def _inode_and_birth(fd: int) -> tuple[int, int]:
     """Ask the kernel by statx(2), which Python does not offer. Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
     libc.call("statx", fd, b"", _EMPTY_PATH, _INO | _BTIME, answer)
-    (told,) = struct.unpack_from("=I", answer)
+    (mask,) = struct.unpack_from("=I", answer)
     (inode,) = struct.unpack_from("=Q", answer, _INODE_AT)
     seconds, nanoseconds = struct.unpack_from("=qI", answer, _BIRTH_AT)
-    return inode, seconds * 1_000_000_000 + nanoseconds if told & _BTIME else 0
+    return inode, seconds * 1_000_000_000 + nanoseconds if mask & _BTIME else 0
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:

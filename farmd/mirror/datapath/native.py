@@ -70,7 +70,7 @@ def write_keeping_holes(fd: int, data: bytes, offset: int) -> None:
 
 
 def make_directory(parent: int, name: bytes) -> None:
-    """Make a directory with mode 0700, also if it has no room for the ACLs that it would inherit. Raises OSError."""
+    """Make a directory with mode 0700, even if it has no room for the ACLs that it would inherit. Raises OSError."""
     checked(library()[1].mirror_make_directory(parent, name))
 
 

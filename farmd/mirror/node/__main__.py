@@ -58,7 +58,7 @@ async def _run(folder: Path) -> None:
     if os.path.exists(folder / WANTED) and shutdown.server_stays_up():  # noqa: ASYNC240 - the agent ends
         # The server runs on, and no agent would notice if somebody removed a cover and wrote to the copy. Note that on
         # disk: if the server reboots before another agent has checked the covers, the next resync compares everything.
-        set_watched(folder, is_so=False)
+        set_watched(folder, is_watched=False)
     await running
 
 

@@ -108,7 +108,7 @@ class Agent:
         self.secondary = SecondarySide(config, files, self._children.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
-        self.resync.last_verify.on_dispute = lambda is_so: self.post(on.CopiesDisputed(is_so))
+        self.resync.last_verify.on_dispute = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch

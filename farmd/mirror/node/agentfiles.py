@@ -59,7 +59,7 @@ class AgentFiles:
                     directoryidentity.refuse_if_replaced_since_create(config, found)
                 directoryidentity.check(folder, found, holds_copy=holds_copy)
         remember(folder, config)
-        directories.set_watched(folder, is_so=True)
+        directories.set_watched(folder, is_watched=True)
 
 
 def core_settings(config: MirrorConfig) -> MirrorSettings:

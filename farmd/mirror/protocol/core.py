@@ -15,9 +15,9 @@ arbiter run, one node can be promoted, if need be with `--accept`.
 
 **Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
-may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. The
-operator's arbiter has a register on each node (see `arbiter`). With it the guarantees hold only if the administrator
-promotes the right node.
+may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. With
+`--arbiter operator` there is no shared register: each node keeps its own (see `arbiter`). The guarantees then hold only
+if the administrator promotes the right node.
 
 **Rules.**
 
@@ -43,10 +43,11 @@ promotes the right node.
    generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary
    generation. The temporary generation is a base, too, because the log then says that everything may differ.
 10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
-    tally is two or more behind is new, or was restored from a snapshot. It overwrites no consistent copy, and its
-    resync compares everything. A restored node that has met a peer with a copy refuses a promotion without
-    `--accept stale`. It can still become primary: with that option, or before it has met the peer. As primary it
-    overwrites a half-synced copy of the peer. With a consistent copy of the peer it has a split brain (rule 7).
+    tally is two or more behind is new, or *restored*: its server was set back to an earlier state, record included.
+    Such a node overwrites no consistent copy, and its resync compares everything. A restored node that has met a peer
+    with a copy refuses a promotion without `--accept stale`. It can still become primary: with that option, or before
+    it has met the peer. As primary it overwrites a half-synced copy of the peer. With a consistent copy of the peer it
+    has a split brain (rule 7).
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A
@@ -149,7 +150,7 @@ class MirrorCore:
             case PeerSlow():
                 state.publish(MirrorEventType.PEER_SLOW, event.cause)
             case PeerUnwritable():
-                state.is_peer_unwritable = event.is_so
+                state.is_peer_unwritable = event.is_unwritable
             case _:
                 self._on_news_of_copy(now_ns, event)
         return self._commands(now_ns)
@@ -211,7 +212,7 @@ class MirrorCore:
             case CopyIsIntact():
                 target.on_copy_intact(self._state, event)
             case CopiesDisputed():
-                source.on_disputed(self._state, is_so=event.is_so)
+                source.on_disputed(self._state, is_disputed=event.is_disputed)
             case CopyTouched():
                 target.on_touched(self._state, event.path)
             case DiskSpace():

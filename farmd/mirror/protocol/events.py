@@ -113,7 +113,7 @@ class VerifyEnded:
 class CopiesDisputed:
     """Whether a verify has found differences, and no person has chosen the right copy yet."""
 
-    is_so: bool
+    is_disputed: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,9 +173,9 @@ class PeerSlow:
 
 @dataclass(frozen=True, slots=True)
 class PeerUnwritable:
-    """The peer says that it cannot write to its file system (`is_so`), or that it can write again."""
+    """The peer says that it cannot write to its file system (`is_unwritable`), or that it can write again."""
 
-    is_so: bool
+    is_unwritable: bool
 
 
 Event = (

@@ -60,13 +60,13 @@ def _is_given_up(theirs: Hello) -> bool:
     return theirs.generation.epoch == 0
 
 
-def on_disputed(state: MirrorState, *, is_so: bool) -> None:
+def on_disputed(state: MirrorState, *, is_disputed: bool) -> None:
     """Note whether a verify has found differences.
 
     If so, cancel an earlier order to resync: the person who gave that order did not know of the differences.
     """
-    state.is_disputed = is_so
-    state.is_resync_forced &= not is_so
+    state.is_disputed = is_disputed
+    state.is_resync_forced &= not is_disputed
 
 
 def is_resync_halted(state: MirrorState) -> bool:

@@ -26,7 +26,7 @@ from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 _QUICK_S = 0.25
 """If a round takes less than this many seconds and leaves nothing, the last round follows."""
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
-"""If no more than this differs, the resync skips to its last round: see `LogResync.has_little`."""
+"""The limits for `LogResync.has_little`, which lets the resync skip to its last round. It has further conditions."""
 _SYNC_BYTES = 512 << 20
 """If a round sent more than this and skipped no file, both disks are synced: no later resync sends it again."""
 
@@ -116,6 +116,9 @@ class LogResync:
 
     def has_little(self) -> bool:
         """See `ResyncProgress`. "Little" is at most `_FEW_EXTENTS` and `_FEW_BYTES`.
+
+        The answer is always no while `_work` is not empty, or while the log has an extent that is suspect, WHOLE or
+        NAME (see `ActivityLog.has_little`).
 
         The last round ignores the rate limit. So before the first round, "little" is also at most what the rate limit
         allows in `_QUICK_S`. Later rounds do not use this lower threshold: programs might write more than that during

@@ -324,12 +324,12 @@ class LogResyncTarget:
 
         Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
         """
-        path, names = self._path(meta["p"]), meta["n"]
+        path, link_count = self._path(meta["p"]), meta["n"]
         with beneath.SuppressGone():
             if meta["whole"]:
-                return self._open_or_make(path, names)
+                return self._open_or_make(path, link_count)
             st = self._stat(path)
-            if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink == names:
+            if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink == link_count:
                 return self._open_existing(path)
         return None
 
@@ -341,10 +341,10 @@ class LogResyncTarget:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         return fd
 
-    def _open_or_make(self, path: bytes, names: int) -> int:
-        """Open the regular file at `path`, or make it. If the file there has more than `names` links, replace it."""
+    def _open_or_make(self, path: bytes, link_count: int) -> int:
+        """Open the regular file at `path`, or make it. A file with more than `link_count` links is replaced."""
         st = self._stat(path)
-        if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= names:
+        if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= link_count:
             return self._open_existing(path)
         self._make_way(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
