@@ -38,6 +38,7 @@ from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
 from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights
 from farmd.daemon.registers import Registers
+from farmd.daemon.registerwatch import RegisterWatch
 from farmd.daemon.server import Daemon, Ending
 from farmd.daemon.socketcensus import SocketCensus
 from farmd.daemon.storydesk import StoryDesk
@@ -110,6 +111,7 @@ class LocalFarm:
             registers = Registers(config, keys, daemon.launcher, daemon.tell)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
+            daemon.add(RegisterWatch(config, self._engine.report, daemon.tell))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.keepers.values(), fence.fence_applications))
         self._add_desks(nodes)
