@@ -98,8 +98,12 @@ def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]
 
 
 def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Sequence[int]:
-    """TCP ports on which `member` serves clients of the farm now, as far as it says."""
+    """TCP ports on which `member` serves clients of the farm now, as far as it says, or would after a failover.
+
+    Nothing listens on a mirror module's standby. But it refuses a connection, where a firewall would drop it.
+    """
     view = report.view
+    mirrored = {module.name for module in config.modules if module.pair and member.name in module.pair.nodes}
     return sorted(
         {
             rule.port
@@ -107,8 +111,13 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
             if rule.protocol is Protocol.TCP
             and len(rule.ports) == 1
             and view is not None
-            and view.weight(rule.group, member.id) > 0
-            and hindrance_of(report, member.id, rule.group) is Hindrance.NONE
+            and (
+                config.groups[rule.group].name in mirrored
+                or (
+                    view.weight(rule.group, member.id) > 0
+                    and hindrance_of(report, member.id, rule.group) is Hindrance.NONE
+                )
+            )
         }
     )
 
@@ -118,7 +127,7 @@ def _shows_firewall(error: OSError | None) -> bool:
 
 
 def _closed_port(node: str, port: int) -> ServiceData:
-    why = f"{node} serves tcp port {port}, but lets no other server connect to it: its firewall may drop clients"
+    why = f"{node} lets no other server connect to tcp port {port}: its firewall may drop clients"
     return ServiceData(rule=f"tcp port {port}", served=False, why=why, node=node)
 
 

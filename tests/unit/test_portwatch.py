@@ -8,6 +8,7 @@ import socket
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from ipaddress import ip_address
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,6 +16,7 @@ import pytest
 
 from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
+from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon import portwatch
 from farmd.daemon.portwatch import PortWatch, others_in_turn, served_ports
 from tests.unit import farms
@@ -71,7 +73,7 @@ def test_packets_that_are_dropped_are_told_once(monkeypatch: pytest.MonkeyPatch)
             one.setblocking(False)
             one.connect_ex(full.getsockname())
         (problem,) = problems_with(full.getsockname()[1], monkeypatch)
-    assert problem.startswith("node2 serves tcp port ")
+    assert problem.startswith("node2 lets no other server connect to tcp port ")
 
 
 def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,3 +100,10 @@ def test_each_node_looks_at_the_next_one_that_serves() -> None:
     assert [one.name for one in others_in_turn(last, report)] == ["node1", "node2"]
     assert served_ports(config, report, config.members[0]) == [80, 8080]
     assert served_ports(config, report, config.members[1]) == []
+
+
+def test_the_port_of_a_mirror_module_is_tried_on_its_standby_too() -> None:
+    module = ModuleConfig("heavy", Path("heavy"), ModuleMode.MIRROR, pair=PairConfig(NAMES, ("/srv/db",)))
+    config = replace(farms.config(), modules=(module,))
+    report = farms.report(farms.view(drained=frozenset(farms.NODES[1:])))
+    assert [served_ports(config, report, member) for member in config.members[1:]] == [[], [8080]]
