@@ -82,11 +82,20 @@ class DrillDesk(Part):
             raise Refused(f"module {module}", f"a drill of {self._running or 'a module'} is under way", step)
         only_standby = (await Body.read(request, {"standby"})).value("standby", bool, default=False)
         first, second = await self._pair(module)
+        if only_standby:
+            await self._refuse_known_errors(module, second)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
         self._asked.put_nowait((module, first, second, only_standby, by))
         if only_standby:
             return Operation(accepted=True, text=f"{module} starts on a clone of the copy of {second}")
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
+
+    async def _refuse_known_errors(self, module: str, standby: str) -> None:
+        """Raises Refused if the standby has an error of the module. A trial has no network, so it might pass."""
+        for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
+            if problem.get("module") == module and problem["severity"] == "error":
+                step = f"On {standby}: {problem['next_step']}. Drill again when `farmctl status` no longer shows this"
+                raise Refused(f"standby {standby}", problem["text"], step)
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
         await self._swap(module, first, second, by)

@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,6 +32,7 @@ class ClusterOfThree:
         self.timed = {"asked": "192.0.2.1:5432", "running": False, "pause_ms": PAUSE_MS, "trouble": ""}
         self.troubles = dict.fromkeys(self.states, "")
         self.serving, self.refuses = True, ""
+        self.problems: dict[str, list[dict[str, str]]] = {}
 
     async def call(
         self, node: str, method: str, path: str, *_: Mapping[str, Any], within_s: float = 5.0, caller: Caller = STRANGER
@@ -38,6 +40,8 @@ class ClusterOfThree:
         assert method == "GET" or caller.name.startswith("a drill by "), "stories name who gave the order"
         if path == "/v1/modules/db":
             return Answer({"serving": self.serving and self.states[node] == "PRIM"}, node, "", (), {})
+        if path == "/v1/status":
+            return Answer({"problems": self.problems[node]}, node, "", (), {})
         if node == self.refuses:
             raise Refused("module db", "its peer is drained", "")
         assert (path, self.states[node]) == ("/v1/drills/db/swap", "PRIM" if method == "POST" else "SECOND")
@@ -138,3 +142,13 @@ def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
     kind, text = asyncio.run(asyncio.wait_for(story(), 30))
     assert kind == "module.drill_failed"
     return text
+
+
+@pytest.mark.parametrize(
+    ("module", "severity", "code"), [("db", "error", 409), ("db", "warning", 200), ("web", "error", 200)]
+)
+def test_a_standby_with_a_known_error_passes_no_drill(tmp_path: Path, module: str, severity: str, code: int) -> None:
+    cluster: Any = ClusterOfThree()
+    cluster.problems["node2"] = [{"module": module, "severity": severity, "text": "port taken", "next_step": "Free it"}]
+    app = api.build(FakeFarmd(tmp_path / "farmd"), DrillDesk(cluster, Mock(), tmp_path / "drills.json").endpoints)
+    assert asyncio.run(send(app, "POST", "/v1/drills/db", {}, b'{"standby": true}'))[0] == code
