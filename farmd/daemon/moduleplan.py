@@ -55,8 +55,11 @@ async def plan(name: str, wanted: ReadyWishes, config: FarmConfig, nodes: Cluste
     """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
     others = [node.name for node in config.nodes if node != config.me]
     if wanted.other and wanted.other not in others:
-        step = f"Name one of {', '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
-        raise BadRequest(f"--with {wanted.other}", "that is not one of the other servers of this cluster", step)
+        step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
+        cause = "that is not one of the other servers of this cluster"
+        if any(one.name == wanted.other and one not in config.nodes for one in config.members):
+            cause = "a witness only votes, and keeps no copy"
+        raise BadRequest(f"--with {wanted.other}", cause, step)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
     found = await catalogue.plan(name, wanted, config.me.name, ports)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)

@@ -18,7 +18,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused
+from farmd.base.errors import BadRequest, PeerError, Refused
 from farmd.client import Answer
 from farmd.config import mirrorfile, modulestore
 from farmd.config.farmconfig import Member
@@ -27,6 +27,7 @@ from farmd.daemon import main, moduleplan
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.host import datafolders
 from farmd.model.answers import DirectoriesData
+from farmd.model.nodes import Role
 from tests.unit import farms
 
 GB = 10**9
@@ -159,3 +160,10 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
     found = main._examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
     assert any("`farmctl mirror remove old` on both" in one.next_step for one in found) == is_refused
     assert not any("is the same as" in one.cause for one in found)
+
+
+def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> None:
+    *nodes, third = farms.config().members
+    config = replace(farms.config(), members=(*nodes, replace(third, role=Role.WITNESS)))
+    with pytest.raises(BadRequest, match=r"a witness only votes.*Name node2"):
+        asyncio.run(moduleplan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock()))
