@@ -194,10 +194,12 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     blocks.append(_mirrors(status.get("mirrors", ())))
     here = {one["name"] for one in status.get("modules", [])} | status.get("pairs", {}).keys()
     drills = [one for one in status.get("drills", []) if one["module"] in here]
-    modules = [*status.get("modules", []), *(one for *_, one in modules_of(status, said or {}))]
-    trials = [one["trial"] for one in modules if not isinstance(one, str) and one.get("trial", {}).get("at")]
-    last_trials = [one for one in trials if one["good"]]  # A failed trial is among the problems.
-    blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in (*drills, *last_trials)]
+    blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in drills]
+    mine = ((one["name"], answer.node, one) for one in status.get("modules", []))
+    for _, node, module in (*mine, *modules_of(status, said or {})):
+        trial = None if isinstance(module, str) else module.get("trial")
+        if trial and trial["at"] and trial["good"]:  # A failed trial is among the problems.
+            blocks.append(f"{node}: {trial['text']}, {age(trial['at'], now)} ago")
     return "\n\n".join(block for block in blocks if block)
 
 
