@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,7 +16,8 @@ from farmd.config import modulestore
 from farmd.config.module import ModuleConfig, ModuleMode
 from farmd.config.modulefolder import load_any
 from farmd.host import datafolders, systemd
-from farmd.modules.machine import RUNNING, ScriptCall, Transition
+from farmd.modules import catalogue
+from farmd.modules.machine import RUNNING, Obstacle, ScriptCall, Transition
 from farmd.modules.scripts import ScriptRunner
 
 _START, _STOP = "start_both", "stop_both"
@@ -28,6 +30,8 @@ _LOOKS_S = (0.0, 0.1, 0.4, 1.0, 3.0)
 """The waits before each look at a service's working directory: not every unit says when it has begun."""
 _BUSY_NS = 100_000_000
 """A service that uses less processor time than this within `_ILL_S` counts as hung."""
+_SLOW_S = 5.0
+"""People are told of a stop that has taken so long."""
 
 
 class ApplicationRunner:
@@ -37,6 +41,17 @@ class ApplicationRunner:
         self._config = config
         self._scripts = scripts
         self._tell = tell
+        self._databases = {unit for unit in config.services if catalogue.checkpoint_script([unit])}
+        self._stopping: tuple[float, str] | None = None
+        """When the running stop of a service began, and what to tell people about it."""
+
+    @property
+    def slow_stop(self) -> Obstacle | None:
+        """Mode `mirror`: the service that takes long to stop, if any. No server has the clients meanwhile."""
+        if self._stopping is None or time.monotonic() - self._stopping[0] < _SLOW_S:
+            return None
+        step = f"Wait, or run `farmctl module forcestop {self._config.name}`: the service then ends as in a crash"
+        return Obstacle(self._stopping[1], step)
 
     async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         """Run all steps of `row`; what went wrong with one that had to succeed, or "".
@@ -45,13 +60,10 @@ class ApplicationRunner:
         With `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too.
         If farmd lacks a process, a descriptor or memory for a start, that error is raised.
         """
-        guard_s = self._config.guard.script_s
-        writes = self._config.mode is ModuleMode.MIRROR
-        stop_s = min(guard_s, _ILL_S) if ill and not writes else guard_s
         failure = ""
         for call in row.scripts:
             try:
-                trouble = await self._step(call, row, only, stop_s, may_hang=ill and writes)
+                trouble = await self._step(call, row, only, ill=ill)
             except FarmError as error:
                 if _is_start(call, row) and is_lack(error):
                     raise
@@ -108,9 +120,7 @@ class ApplicationRunner:
             await systemd.stop(unit, self._config.guard.script_s)
         return found
 
-    async def _step(
-        self, call: ScriptCall, row: Transition, only: Sequence[str], stop_s: float, *, may_hang: bool
-    ) -> str:
+    async def _step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
             for unit in services:
@@ -123,12 +133,29 @@ class ApplicationRunner:
                     await systemd.kill(unit)
                 else:
                     with suppress(TimedOut):  # The second stop, by force, kills the service.
-                        await (_stop_while_busy(unit, stop_s) if may_hang else systemd.stop(unit, stop_s))
+                        await self._stop(unit, ill=ill)
             if call.force and (left := await self._scripts.group.kill()):
                 self._tell(
                     "module.ended", f"had to end {left} process{'' if left == 1 else 'es'} that did not stop", ""
                 )
         return trouble
+
+    async def _stop(self, unit: str, *, ill: bool) -> None:
+        """Stop a service in order. Raises TimedOut if it has to be killed."""
+        guard_s = self._config.guard.script_s
+        if self._config.mode is not ModuleMode.MIRROR:
+            await systemd.stop(unit, min(guard_s, _ILL_S) if ill else guard_s)
+            return
+        # A sound service may idle while it stops: it waits for a guest, or for a container outside of its unit.
+        # A database with checkpoints does the work itself, and recovers from its log if it is killed.
+        may_hang = ill or unit in self._databases
+        idle = f", or after {_ILL_S:g} s in which it does nothing" if may_hang else ""
+        text = f"{unit} has not stopped yet. farmd kills it {guard_s:g} s after the stop began{idle}"
+        self._stopping = (time.monotonic(), text)
+        try:
+            await (_stop_while_busy if may_hang else systemd.stop)(unit, guard_s)
+        finally:
+            self._stopping = None
 
     async def _find_data(self) -> None:
         """Raises FarmError if the application works with other data than those that are replicated."""

@@ -276,6 +276,8 @@ class ModuleKeeper:
     @property
     def waits_for(self) -> Obstacle:
         """What is missing until the module can serve, here or on its other node."""
+        if slow := self._application.slow_stop:
+            return slow
         missing = self.obstacle or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
         if missing or self.elsewhere is None or self.standing[0] is not ModuleState.WAIT:
             return Obstacle(missing)

@@ -64,7 +64,7 @@ def units(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, object]]:
 
 
 def restart(mode: ModuleMode, state: ModuleState, *only: str, ill: bool) -> list[list[str]]:
-    config = ModuleConfig("web", Path("web"), mode, services=("cache", "nginx"))
+    config = ModuleConfig("web", Path("web"), mode, services=tuple(dict.fromkeys(("cache", "nginx", *only))))
     scripts, troubles = Scripts(), list[str]()
     runner = ApplicationRunner(config, cast(ScriptRunner, scripts), lambda _, text, __: troubles.append(text))
     row: Transition = next(one for one in TRANSITIONS if (one.source, one.target) == (state, state))
@@ -92,9 +92,10 @@ def test_a_service_that_hangs_is_killed_sooner_unless_it_may_have_much_to_write(
     ]
 
 
+@pytest.mark.parametrize(("unit", "ill"), [("nginx", True), ("postgresql@15-main", False)])
 @pytest.mark.parametrize(("busy_ns", "tries"), [(0, 1), (10**9, 15)])
 def test_a_database_that_does_nothing_is_not_waited_for(
-    units: list[tuple[str, object]], monkeypatch: pytest.MonkeyPatch, busy_ns: int, tries: int
+    units: list[tuple[str, object]], monkeypatch: pytest.MonkeyPatch, busy_ns: int, tries: int, unit: str, ill: bool
 ) -> None:
     """It hangs. One that writes uses the processor, and may take as long as a script."""
     used_ns = count(step=busy_ns)
@@ -103,8 +104,8 @@ def test_a_database_that_does_nothing_is_not_waited_for(
         return SimpleNamespace(used_ns=next(used_ns))
 
     monkeypatch.setattr(systemd, "show", show)
-    restart(ModuleMode.MIRROR, ModuleState.PRIM, "nginx", ill=True)
-    assert units == [*((("nginx", 20.0),) * tries), ("nginx", "killed"), ("nginx", "started")]
+    restart(ModuleMode.MIRROR, ModuleState.PRIM, unit, ill=ill)
+    assert units == [*(((unit, 20.0),) * tries), (unit, "killed"), (unit, "started")]
 
 
 def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -314,6 +314,37 @@ def test_what_a_restart_starts_without_its_files_is_killed(
     assert (units.running, hung) == (set(), [])
 
 
+def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
+    make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Units(monkeypatch)
+
+    async def story() -> None:
+        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await keeper.begin()
+        keeper.allow(True, at_once=False)
+        await rest(keeper)
+        begun, ended = asyncio.Event(), asyncio.Event()
+
+        async def stop(unit: str, timeout_s: float) -> None:
+            begun.set()
+            await ended.wait()
+
+        monkeypatch.setattr(systemd, "stop", stop)
+        keeper.allow(False, at_once=False)
+        await begun.wait()
+        assert keeper.waits_for.why == ""
+        monkeypatch.setattr("farmd.modules.application._SLOW_S", 0)
+        (found,) = module_problems([data_of(keeper, [])])
+        assert found["text"] == "module web waits: vm has not stopped yet. farmd kills it 300 s after the stop began"
+        assert "`farmctl module forcestop web`" in found["next_step"]
+        ended.set()
+        await end(keeper)
+        assert keeper.waits_for.why == ""
+
+    asyncio.run(asyncio.wait_for(story(), 20))
+
+
 def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
     make: Callable[[str], ModuleKeeper], monkeypatch: pytest.MonkeyPatch
 ) -> None:
