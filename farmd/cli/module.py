@@ -136,7 +136,7 @@ def boot(
 
 
 @verb(any_node=True)
-def swap(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> None:
     """Mode mirror: let the module's other node run it.
 
     Run this command on the primary. farmctl waits until the module is healthy on the other node.
@@ -189,8 +189,13 @@ def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleD
     is_over = wait_until(is_settled, wait_s)
     if failure:
         now = "The module runs here again" if mine["serving"] else f"Here {condition(mine)}"
-        step = f"{now}. Fix that on {peer}, then run `farmctl --node {peer} module start {module}`"
+        where = f"on {peer}. If it is in a replicated file, fix it on {theirs['peer']}"
+        step = f"{now}. Fix that {where}. Then run `farmctl --node {peer} module start {module}`"
         raise FarmError(f"module {module}", f"it did not start on {peer}: {failure}", step)
+    if not is_over and mine["state"] in ("PRIM", "ALONE"):
+        text = f"it is still on {theirs['peer']} after {wait_s:g} s: {condition(mine)}"
+        step = f"farmctl has not called the swap off. See `farmctl --node {theirs['peer']} module show {module}`"
+        raise TimedOut(f"module {module}", text, step)
     if not is_over:
         text = f"it is not healthy on {peer} after {wait_s:g} s: there {condition(theirs)}; here {condition(mine)}"
         raise TimedOut(f"module {module}", text, f"See `farmctl --node {peer} module show {module}`")

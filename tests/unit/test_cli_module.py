@@ -40,7 +40,7 @@ class NodeSays:
 
 
 def nodes_say(monkeypatch: pytest.MonkeyPatch, here: list[dict[str, Any]], there: list[dict[str, Any]]) -> None:
-    nodes = {None: NodeSays(here), "node2": NodeSays(there)}
+    nodes = {None: NodeSays(here), "node2": NodeSays([one | {"peer": "node1"} for one in there])}
     monkeypatch.setattr(Session, "client", lambda session: nodes[session.node])
     monkeypatch.setattr("farmd.cli.session._POLL_S", 0.001)
 
@@ -83,6 +83,18 @@ def test_a_swap_that_takes_too_long_says_how_it_is_on_both_nodes(monkeypatch: py
     nodes_say(monkeypatch, [PRIM, SECOND], [SECOND, WAITS])
     with pytest.raises(TimedOut, match=r"there db is WAIT .* does not answer; here db is SECOND"):
         swap(SESSION, "db", 0.02)
+
+
+def test_a_swap_that_has_not_left_yet_names_the_old_primary(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM], [SECOND])
+    with pytest.raises(TimedOut, match=r"still on node1 .* not called the swap off. See `farmctl --node node1 "):
+        swap(SESSION, "db", 0.02)
+
+
+def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes_say(monkeypatch, [PRIM, SECOND, WAITS | {"fails": True}], [SECOND, GAVE_UP])
+    with pytest.raises(FarmError, match="If it is in a replicated file, fix it on node1"):
+        swap(SESSION, "db")
 
 
 def test_a_drill_has_one_command(capsys: pytest.CaptureFixture[str]) -> None:
