@@ -161,10 +161,14 @@ class DrillDesk(Part):
             self._tell(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
 
     async def _pair(self, module: str) -> tuple[str, str]:
-        """The names of the primary and the secondary. Raises Refused unless both are Ready."""
-        states = await self._states(module)
+        """The names of the primary and the secondary. Raises Refused unless both are Ready and the module serves."""
+        modules = await self._modules(module)
+        states = _states(modules)
         found = {state: name for name, state in states.items()}
         if found.keys() >= {_SERVES, _FOLLOWS}:
+            if not modules[found[_SERVES]]["serving"]:
+                step = f"A drill needs a module that serves: see `farmctl --node {found[_SERVES]} module show {module}`"
+                raise Refused(f"module {module}", f"it serves no clients on {found[_SERVES]}", step)
             return found[_SERVES], found[_FOLLOWS]
         step = "A drill needs PRIM and SECOND, both Ready: see `farmctl module list`"
         raise Refused(f"module {module}", f"it is not protected now: {_said(states)}", step)

@@ -33,6 +33,7 @@ class ClusterOfThree:
         self.troubles = dict.fromkeys(self.states, "")
         self.serving, self.refuses = True, ""
         self.problems: dict[str, list[dict[str, str]]] = {}
+        self.is_well = True
 
     async def call(
         self, node: str, method: str, path: str, *_: Mapping[str, Any], within_s: float = 5.0, caller: Caller = STRANGER
@@ -51,8 +52,9 @@ class ClusterOfThree:
         return Answer(self.timed, node, "", (), {})
 
     async def call_all(self, method: str, path: str) -> dict[str, Answer[Any] | FarmError]:
+        both = {"readiness": "Ready", "serving": self.is_well}
         has = {
-            name: Answer({"state": state, "readiness": "Ready", "trouble": self.troubles[name]}, name, "", (), {})
+            name: Answer({**both, "state": state, "trouble": self.troubles[name]}, name, "", (), {})
             for name, state in self.states.items()
         }
         return {**has, "node3": NotFound("module db", "there is no such module", "")}
@@ -82,7 +84,10 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
         assert (last["module"], last["good"]) == ("db", True), "farmd knows it after a restart"
         assert last["text"].endswith(f"clients waited {PAUSE_MS} ms and {PAUSE_MS} ms for an answer at 192.0.2.1:5432")
 
-        cluster.states["node2"] = "WAIT"
+        cluster.is_well = False
+        assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # PRIM (Ready), but it crashes.
+
+        cluster.is_well, cluster.states["node2"] = True, "WAIT"
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # Nobody could take over.
 
     asyncio.run(asyncio.wait_for(story(), 30))
