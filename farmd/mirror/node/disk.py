@@ -106,7 +106,7 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
 
 
 def _how_to_remount(place: Path, first: str = "") -> str:
-    return f"See `dmesg`; if the disk is sound, run {first}`mount -o remount,rw {shlex.quote(str(place))}`"
+    return f"If `dmesg` shows no error, run {first}`mount -o remount,rw {shlex.quote(str(place))}`"
 
 
 def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
@@ -141,21 +141,22 @@ def why_shut_down(config: MirrorConfig, folder: Path) -> str:
 def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     """Why this node's copy takes no changes, and what to do; "" if it is mounted writable."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
-    check = f"Run {stop} here, unmount the directory and then its file system, check that and mount it again"
-    check = f"`dmesg` says why. {check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
+    check = f"run {stop} here, unmount the directory and then its file system, check that and mount it again"
+    check = f"{check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
     if cause := why_shut_down(config, folder):
-        return f"{cause}; {check}"
+        return f"{cause}; `dmesg` says why. To repair it, {check}"
     table = MountTable()
     mounts = {each.path: each for each in table.entries}
     for each in config.directories:
         place = backing(folder, each)
         if (own := mounts.get(place)) is None:
             return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
-        if "emergency_ro" in own.options:  # An ext4 after an error. Older kernels show "ro" instead.
-            return f"the file system of {each.path} became read-only after an error; {check}"
+        if "emergency_ro" in own.options:  # An ext4 after an error. Btrfs and older kernels show only "ro".
+            cause = f"the file system of {each.path} became read-only after an error"
+            return f"{cause}; `dmesg` says why. To repair it, {check}"
         if "ro" in own.options or not own.is_writable:
             step = _how_to_make_writable(config.name, Path(each.path), own, table)
-            return f"the file system of {each.path} is read-only. {step}"
+            return f"the file system of {each.path} is read-only. {step}. If `dmesg` shows an error, {check}"
     return ""
 
 
