@@ -79,3 +79,10 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     must(lab, "node2", "farmctl", "mirror", "promote", "db")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT count(DISTINCT n) FROM t") == "3000\n"
+
+    refused = lab.server("node2").run(["dpkg", "--remove", "farmd"])
+    assert "this server is the primary of mirror db" in refused.stderr
+    psql(lab, "node2", "INSERT INTO t VALUES (0)")
+    must(lab, "node2", "systemctl", "stop", UNIT)
+    must(lab, "node2", "farmctl", "mirror", "stop", "db")
+    must(lab, "node2", "dpkg", "--remove", "farmd")
