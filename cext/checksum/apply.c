@@ -58,7 +58,7 @@ static int delete_flat(void *context, int folder, const struct entry *entry, str
 	return unlinkat(folder, entry->name, 0) && errno != ENOENT ? -1 : 0;
 }
 
-// Moves a directory whose path would be too long up into `top`, the tree that is being deleted. 1, or -1 and errno.
+// Moves a directory up into `top`, the tree being deleted, because its path would be too long. 1, or -1 and errno.
 static int lift(int root, const char *top, int folder, const char *name)
 {
 	AUTO_CLOSE int to = tree_open_folder(root, top);

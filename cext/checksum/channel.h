@@ -21,7 +21,7 @@ enum frame_type {
 	FRAME_START,   // u8 enum checksum_reads, then the fields of struct memo_plan
 	FRAME_LIST,    // u32 request, string folder
 	FRAME_SEGMENT, // see message.h
-	FRAME_PROBE,   // u32 bytes
+	FRAME_PROBE,   // u32 bytes: asks for that much FRAME_PROBE_DATA, to measure the link's speed
 	FRAME_COMMIT,  // all that the target has made equal is on its disk, so the source commits its memo
 	FRAME_BYE,
 	// source to target

@@ -295,7 +295,7 @@ struct digest memo_stamp(const struct memo *memo, struct digest folder, const st
 }
 
 // Fetches the stamp's slot, because the table is larger than the CPU's cache. Most stamps are of the first attempt.
-void memo_expect(const struct memo *memo, struct digest stamp)
+void memo_prefetch(const struct memo *memo, struct digest stamp)
 {
 	if (memo->believed)
 		__builtin_prefetch(hashset_home(&memo->believed->stamps, of_attempt(stamp, 1)));

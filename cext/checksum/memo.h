@@ -81,7 +81,7 @@ struct memo_plan {
 // plan after this call, so if the target writes no memo, the source writes no memo either.
 int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
-void memo_expect(const struct memo *memo, struct digest stamp);
+void memo_prefetch(const struct memo *memo, struct digest stamp);
 // The number of the attempt that first noted this stamp; 0: none has.
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);

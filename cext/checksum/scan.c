@@ -138,7 +138,7 @@ static void stamp_and_prefetch(void *context, struct entry *entry)
 	struct scan *scan = context;
 
 	entry->stamp = memo_stamp(scan->memo, scan->folder_key, entry);
-	memo_expect(scan->memo, entry->stamp);
+	memo_prefetch(scan->memo, entry->stamp);
 }
 
 static int visit(void *context, int folder, const struct entry *entry, struct scratch *scratch)
@@ -205,7 +205,7 @@ static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_
 	scan->inode = self.local.inode;
 	stamp_and_prefetch(scan, &self);
 	result = visitor.visit(scan, fd, &self, scratch);
-	return result ? result : tree_each_expected(fd, scratch, &visitor, scan);
+	return result ? result : tree_each_prefetched(fd, scratch, &visitor, scan);
 }
 
 int scan_folder(struct scan *scan, int root, struct scratch *scratch)

@@ -128,7 +128,7 @@ static long read_names(int folder, const struct scratch *scratch, struct name na
 	}
 }
 
-// Handles a few names together: first `expect` prefetches for all of them, then `visit` runs for each.
+// Handles a few names together: first `prefetch` runs for all of them, then `visit` runs for each.
 static int visit_some(int folder, struct scratch *scratch, const struct name *names, size_t count,
 		      const struct tree_visitor *visitor, void *context)
 {
@@ -141,8 +141,8 @@ static int visit_some(int folder, struct scratch *scratch, const struct name *na
 				continue;
 			return -1;
 		}
-		if (visitor->expect)
-			visitor->expect(context, &entries[there]);
+		if (visitor->prefetch)
+			visitor->prefetch(context, &entries[there]);
 		there++;
 	}
 	for (size_t i = 0; i < there; i++) {
@@ -154,7 +154,7 @@ static int visit_some(int folder, struct scratch *scratch, const struct name *na
 	return 0;
 }
 
-int tree_each_expected(int folder, struct scratch *scratch, const struct tree_visitor *visitor, void *context)
+int tree_each_prefetched(int folder, struct scratch *scratch, const struct tree_visitor *visitor, void *context)
 {
 	struct name names[NAMES_MAX];
 	long count;
@@ -177,7 +177,7 @@ int tree_each(int folder, struct scratch *scratch, tree_visit visit, void *conte
 {
 	struct tree_visitor visitor = {.visit = visit};
 
-	return tree_each_expected(folder, scratch, &visitor, context);
+	return tree_each_prefetched(folder, scratch, &visitor, context);
 }
 
 int tree_names(int folder, struct scratch *scratch, int (*visit)(void *context, int folder, const char *name),

@@ -41,7 +41,7 @@ struct entry {
 };
 
 // Opens a directory for reading. -1 and errno; EXDEV: the path enters another mount or leaves `root`.
-// A symbolic link as a component of the path gives ENOTDIR, too.
+// A symbolic link as a component of the path gives ENOTDIR, not ELOOP.
 int tree_open_folder(int root, const char *folder);
 int tree_open_file(int root, const char *path, int flags);
 // 0, or -1 and errno.
@@ -53,12 +53,12 @@ typedef int (*tree_visit)(void *context, int folder, const struct entry *entry, 
 // Calls `visit` for every name but "." and "..", in any order. A name that vanishes meanwhile is left out. Returns 0,
 // or -1 and errno, or what `visit` returned if that is not 0.
 int tree_each(int folder, struct scratch *scratch, tree_visit visit, void *context);
-// The same, but calls `expect`, if it is not NULL, for each entry some moments before its visit.
+// The same, but calls `prefetch`, if it is not NULL, for each entry ahead of its visit: it can load what `visit` needs.
 struct tree_visitor {
-	void (*expect)(void *context, struct entry *entry);
+	void (*prefetch)(void *context, struct entry *entry);
 	tree_visit visit;
 };
-int tree_each_expected(int folder, struct scratch *scratch, const struct tree_visitor *visitor, void *context);
+int tree_each_prefetched(int folder, struct scratch *scratch, const struct tree_visitor *visitor, void *context);
 
 // The same for names only: no inode is looked at.
 int tree_names(int folder, struct scratch *scratch, int (*visit)(void *context, int folder, const char *name),

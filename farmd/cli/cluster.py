@@ -188,8 +188,8 @@ def give_up_lost(session: Session) -> None:
     """
     client = session.client()
     members = client.status().data["members"]
-    voters = [member["state"] in SILENT for member in members if member["voter"]]
-    if 2 * sum(voters) < len(voters):
+    is_silent = [member["state"] in SILENT for member in members if member["voter"]]
+    if 2 * sum(is_silent) < len(is_silent):
         return  # A majority is there, even if this server has no lease at the moment.
     me = next(member["name"] for member in members if member["self"])
     warn_of_old_copies(client, me)

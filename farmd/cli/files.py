@@ -17,7 +17,7 @@ from farmd.cli.session import Session, verb
 if TYPE_CHECKING:
     from farmd.config.farmconfig import FarmConfig
 
-_IF_IT_RUNS = "A running farm refuses this key: for such a farm, copy its farm.key, or run `farmctl rekey`."
+_IF_IT_RUNS = "A running farm refuses this key. To join it, copy its farm.key. To change its key, run `farmctl rekey`."
 _KEY_MODE = 0o600
 
 

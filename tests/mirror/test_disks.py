@@ -285,7 +285,7 @@ def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> N
 def follow(node: MirrorNode, advice: str) -> None:
     """Run the commands that `advice` names to make a copy on a sound disk writable."""
     advice, _, after_error = advice.partition("If `dmesg` shows an error")
-    assert "check that and mount it again" in after_error, "Btrfs refuses a remount after an error"
+    assert "run a file system check" in after_error, "Btrfs refuses a remount after an error"
     commands = re.findall("`(u?mount [^`]+|farmctl mirror (?:stop|start) m)`", advice)
     assert commands, advice
     for command in commands:

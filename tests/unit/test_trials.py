@@ -204,7 +204,7 @@ def test_each_round_of_a_clone_copies_what_has_changed(tmp_path: Path) -> None:
 def test_a_mount_point_is_copied_though_the_disk_beside_it_shares_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("farmd.mirror.node.clone.can_share", lambda place: place.mkdir() is None)
+    monkeypatch.setattr("farmd.mirror.node.clone.mkdir_and_test_sharing", lambda place: place.mkdir() is None)
     with TemporaryDirectory(dir="/dev/shm") as mounted:
         (Path(mounted) / "table").write_text("rows")
         clone = DirectoryClone(Path(mounted), tmp_path / "place")
@@ -214,7 +214,7 @@ def test_a_mount_point_is_copied_though_the_disk_beside_it_shares_blocks(
 
 def test_clones_on_one_disk_need_room_for_all_of_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the last one fills the disk on which the mirror writes."""
-    monkeypatch.setattr("farmd.mirror.node.clone.can_share", lambda place: place.mkdir() is not None)
+    monkeypatch.setattr("farmd.mirror.node.clone.mkdir_and_test_sharing", lambda place: place.mkdir() is not None)
     clones = []
     for name in ("data", "log"):
         (tmp_path / name).mkdir()

@@ -114,8 +114,9 @@ class MirrorPeer:
     def on_stream_end(self, code: int, why: str) -> None:
         """The primary's stream has ended: drop the peer. If the peer closed it, wait for its last messages first.
 
-        Without that wait: 1. the peer gets the clients, says `takes-over`, and closes both connections; 2. the stream's
-        end arrives first, and this node goes on alone without clients. The control connection's end ends the wait.
+        Without that wait: 1. the farm moves the VIP's clients to the peer, which sends `takes-over` and disconnects;
+        2. this node sees the stream's end first, misses the message, and claims the register without any client.
+        The wait lasts until the control connection closes, `_LAST_MESSAGES_S` at most.
         """
         control = self.control
         if code == _CLOSED_BY_PEER:

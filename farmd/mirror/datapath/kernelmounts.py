@@ -35,7 +35,10 @@ COVER = "farmd-cover"
 """A mount with this source is a cover."""
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
-_NEW_MOUNTS, _AT_FDCWD, _CLONE, _BY_DESCRIPTORS, _EMPTY_PATH = 0x20000, -100, 1, 0x44, 0x1000
+_AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_CLONE_NEWNS = 0x20000
+_OPEN_TREE_CLONE = 1
+_MOVE_MOUNT_F_EMPTY_PATH, _MOVE_MOUNT_T_EMPTY_PATH = 0x04, 0x40
 _NO_LINKS = 0x200000
 """MOUNT_ATTR_NOSYMFOLLOW, since Linux 5.14."""
 
@@ -55,7 +58,7 @@ class BindMounts:
             except OSError as error:
                 for each in done:
                     _unmount(each, _DETACH)
-                step = "Make sure that the directory is there, and with `findmnt` what is mounted"
+                step = "Make sure that the directory exists. `findmnt` shows what is mounted there"
                 raise KernelError(str(path), f"it cannot be mounted ({error.strerror})", step) from error
             done.append(path)
 
@@ -125,7 +128,7 @@ def restrictions_at(directory: Path) -> int:
 def bind(source: Path, directory: Path) -> None:
     """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
 
-    The new mount also gets the `restrictions_at` the directory. Raises OSError; then nothing was mounted.
+    The new mount also gets the directory's flags (`restrictions_at`). Raises OSError; then nothing was mounted.
     """
     _bind(source, directory, restrictions_at(directory))
 
@@ -147,9 +150,9 @@ def _bind(source: Path, directory: Path, flags: int) -> None:
 @contextmanager
 def _detached(source: Path, flags: int) -> Iterator[int]:
     """A new mount of `source` that has `flags`, and is mounted nowhere. Raises OSError."""
-    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _CLONE | os.O_CLOEXEC)):
+    with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", flags, 0, 0, 0)
-        libc.call("mount_setattr", fd, b"", _EMPTY_PATH, attributes, len(attributes))
+        libc.call("mount_setattr", fd, b"", _AT_EMPTY_PATH, attributes, len(attributes))
         yield fd
 
 
@@ -185,7 +188,7 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
 def _attach(fd: int, directory: Path) -> None:
     """Put the detached mount `fd` at `directory`, and make it private."""
     with scoped(open_folder(directory)) as place:
-        libc.call("move_mount", fd, b"", place, b"", _BY_DESCRIPTORS)
+        libc.call("move_mount", fd, b"", place, b"", _MOVE_MOUNT_F_EMPTY_PATH | _MOVE_MOUNT_T_EMPTY_PATH)
     try:
         _mount(None, Path(through(fd)), None, _PRIVATE)
     except OSError:
@@ -195,12 +198,12 @@ def _attach(fd: int, directory: Path) -> None:
 
 def _open_below(source: Path, count: int) -> int:
     """In a new mount namespace for this thread, unmount `count` mounts at `source`, and copy the mount below them."""
-    libc.call("unshare", _NEW_MOUNTS)
+    libc.call("unshare", _CLONE_NEWNS)
     _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)
     for _ in range(count):
         unmount(source, _DETACH)
     with scoped(open_folder(source)) as below:
-        return libc.call("open_tree", below, b"", _CLONE | _EMPTY_PATH | os.O_CLOEXEC)
+        return libc.call("open_tree", below, b"", _OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC)
 
 
 def mount_tmpfs(name: str, directory: Path, files: Mapping[Path, str]) -> None:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Clones a directory while it is being written. Each round copies what has changed since the previous round.
 
+A `trial`, the test start of an application on the secondary, runs on such a clone.
 The last round has to run while nothing changes. Then the clone has the directory's folders, files and symlinks as they
 are at that moment. It does not keep the times of folders, and each name of a hard-linked file is a file of its own.
 
@@ -27,7 +28,7 @@ from farmd.config.mirrorfile import IMAGE_FILE
 from farmd.mirror.activitylog.ranges import layout
 from farmd.mirror.datapath.beneath import SuppressGone, open_below, open_regular, remove_tree
 from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
-from farmd.mirror.node.snapshot import FICLONE, can_share
+from farmd.mirror.node.snapshot import FICLONE, mkdir_and_test_sharing
 from farmd.mirror.resync import attributes
 
 _BLOCK_BYTES = 1 << 20
@@ -44,7 +45,7 @@ class DirectoryClone:
         """Make the empty folder `place`. Raises OSError. Call `check_room` before the first round."""
         self._source, self.place = source, place
         # Files share blocks only within one file system. If the replicated directory has its own, `place` is not on it.
-        self.shares = can_share(place) and _is_one_file_system(source, place)
+        self.shares = mkdir_and_test_sharing(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
         """For each path: the inode number, type and ctime that it had when it was copied. ctime -1: copy it again."""
         self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())

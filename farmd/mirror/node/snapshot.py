@@ -185,7 +185,9 @@ class CopySnapshot:
             with ExitStack() as stack:
                 made: list[Path] = []
                 for each, place in zip(self._config.directories, self._places, strict=True):
-                    if each.own_mount or not can_share(files := stack.enter_context(private_folder(place)) / _FILES):
+                    if each.own_mount or not mkdir_and_test_sharing(
+                        files := stack.enter_context(private_folder(place)) / _FILES
+                    ):
                         self._remove()
                         return
                     share_tree(stack.enter_context(without_links(backing(self._folder, each))), files)
@@ -300,7 +302,7 @@ def _clear_names(source: Path, target: Path) -> None:
                 shut_out_others(target / path)
 
 
-def can_share(place: Path) -> bool:
+def mkdir_and_test_sharing(place: Path) -> bool:
     """Make the folder `place`, and return whether files in it can share blocks. It must lie in a `private_folder`."""
     place.mkdir(mode=0o700)
     one, two = place / "1", place / "2"

@@ -162,7 +162,7 @@ def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
 def _await_takeover(state: MirrorState, now_ns: int) -> None:
     """Refuse a promotion of this node until the peer has answered the handover.
 
-    Otherwise the operator's arbiter could let both nodes become primary.
+    Otherwise both nodes could become primary with the arbiter `operator`, where each node has its own register.
     """
     if state.session is not None:
         state.handed_over = True
