@@ -103,7 +103,9 @@ def _this_node(file: FarmFile, host_name: str) -> Iterator[Mistake]:
     name = file.node.name or host_name
     me = next((member for member in file.member if member.name == name), None)
     if me is None and file.node.name:
-        yield _unknown_member(("node", "name"), name, known)
+        # No "Did you mean": a similar name may be another server's.
+        step = f"The members are {', '.join(known)}. To rename a server, edit [node] and [[member]] on that server."
+        yield Mistake(("node", "name"), f'there is no member "{name}"', step)
     elif me is None:
         step = f'Add name = "..." to [node]: one of {", ".join(known)}.'
         yield Mistake(("node",), f'this host is named "{name}", but no member has that name', step, EntryPart.KEY)

@@ -29,8 +29,11 @@ _SHOWN_S = 10.0
 _AT_ONCE = 64
 _PACKET_BYTES = 2048
 _UDP_BYTES = 8
-_MAYBE = "It may be a clone, or somebody may replay heartbeats with that address"
-_STEP = "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there"
+_MAYBE = "It may be a clone or a replay of heartbeats, or that address in farm.toml is wrong"
+_STEP = (
+    "If it is the real server, correct its address in this server's farm.toml and run `farmctl apply` here. "
+    "If it is a clone, switch it off, or run `systemctl disable --now farmd farm-engine` there"
+)
 
 
 class CloneWatch(Part):
@@ -41,9 +44,9 @@ class CloneWatch(Part):
     def __init__(self, configs: LocalConfigs, tell: TellEvent) -> None:
         self._configs, self._tell = configs, tell
         config = self._config = configs.current.config
-        self._names = {member.id: member.name for member in config.members}
+        self._members = {member.id: member for member in config.members}
         boot = BootId(secrets.randbits(64))
-        self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._names))
+        self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._members))
         self._clones = Offenders[str](_SHOWN_S)
 
     async def run(self) -> None:
@@ -86,6 +89,7 @@ class CloneWatch(Part):
                 datagram = packet[ip_bytes + _UDP_BYTES :]
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
                 if source not in known and opened == Dropped(DropReason.MISNUMBERED):
-                    name = self._names[sender_of(datagram)]
-                    found.add(f"{source} sends as {name}, which has a different address: it is ignored. {_MAYBE}")
+                    member = self._members[sender_of(datagram)]
+                    own = " and ".join(map(str, member.addresses))
+                    found.add(f"{source} sends as {member.name}, which has {own} in farm.toml: it is ignored. {_MAYBE}")
         return found

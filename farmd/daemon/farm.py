@@ -36,7 +36,7 @@ from farmd.daemon.misfits import lacking_flood, unknown_services
 from farmd.daemon.modulehost import ModuleHost
 from farmd.daemon.orderkeeper import OrderKeeper
 from farmd.daemon.portwatch import PortWatch
-from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights
+from farmd.daemon.refusals import refuse_busy_witness, refuse_dark_restart, refuse_dark_weights, refuse_renumbered
 from farmd.daemon.registers import Registers
 from farmd.daemon.registerwatch import RegisterWatch
 from farmd.daemon.server import Daemon, Ending
@@ -242,6 +242,7 @@ class LocalFarm:
         stay = {member.id for member in newest.config.members}
         gone = [member.name for member in self._config.members if member.id in there and member.id not in stay]
         if gone and newest.id != self._configs.newest.id:
+            refuse_renumbered(gone, newest.config, "that ends its connections", "use `farmctl apply`")
             cause = f"it does not name {' and '.join(gone)}, which would be out of the farm at once"
             raise Refused(str(newest.config.path), cause, "Name all members; `farmctl remove NODE` takes one out")
 

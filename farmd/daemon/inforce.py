@@ -31,7 +31,7 @@ from farmd.config.keyring import KeyRing
 from farmd.config.positions import Mistake
 from farmd.config.tomltext import config_error, read_text
 from farmd.daemon.misfits import address_faults, raise_if_new
-from farmd.daemon.refusals import refuse_dark_restart
+from farmd.daemon.refusals import refuse_dark_restart, refuse_renumbered
 from farmd.host import addresses, interfaces
 from farmd.joining.caller import only_heard
 from farmd.model.nodes import NodeId, Role
@@ -250,6 +250,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
+        refuse_renumbered(gone, after, "the other voters are no majority", "change fewer than half of the voters")
         cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
         step = (
             "Remove running servers one at a time, with `farmctl remove`. "

@@ -221,3 +221,11 @@ def _refuse_minority(config: ClusterConfig, report: EngineReport) -> None:
 
 def _served_without(view: View, group: int, target: NodeId) -> bool:
     return any(view.weight(group, node) for node in view.members if node != target)
+
+
+def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other_way: str) -> None:
+    """Refused if a member of `gone`, whose numbers `after` lacks, is still in `after` with a different number."""
+    for member in after.members:
+        if member.name in gone:
+            cause = f"{member.name} would leave the farm to get the number {member.id}, and {harm}"
+            raise Refused("this change", cause, f"Write the old number again, or {other_way}")

@@ -248,6 +248,7 @@ def test_a_clone_at_another_address_is_named_and_a_stranger_without_the_key_is_n
     on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "with the key")
     (problem,) = farm.status("node1")["problems"]
     assert problem["text"].startswith(f"{farm.lab.plan.host('client2').addresses[0].ip} sends as node2, ")
+    assert "which has 10.77.0.12" in problem["text"]
     assert [one["text"] for one in farm.events("node1") if one["type"] == "member.cloned"] == [problem["text"]]
     assert farm.status("node1")["view"] == view
     farm.wait("it is gone", lambda: not farm.status("node1")["problems"])

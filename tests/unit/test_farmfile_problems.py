@@ -121,7 +121,8 @@ CASES = [
      "letters, digits, dots, hyphens and underscores, a letter or digit first."),
     ("[[vip]]", "[vip]", '12:2: "vip" is a single table. Write [[vip]] on a line, once for each.'),
     # Meaning
-    ("[node]", '[node]\nname = "node3"', '4:8: there is no member "node3". Did you mean "node2"?'),
+    ("[node]", '[node]\nname = "node3"', '4:8: there is no member "node3". The members are node1, node2. '
+ "To rename a server, edit [node] and [[member]] on that server."),
     ('"node2"', '"node1"', '9:8: two members are named "node1". Give each member a name of its own.'),
     ("number = 1", "number = 0", '10:10: 0 is already the number of "node1". Choose a free one, such as 1.'),
     ('"10.77.0.12"', '"10.77.0.11"',

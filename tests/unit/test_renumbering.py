@@ -10,7 +10,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.configid import agreed_text, with_agreed
 from farmd.config.farmconfig import FarmConfig
-from farmd.daemon.inforce import check_numbers
+from farmd.daemon.inforce import check_members, check_numbers
 from farmd.model.nodes import NodeId
 from tests.unit import farms
 
@@ -28,6 +28,11 @@ def test_a_server_cannot_get_the_number_of_another_server(after: FarmConfig) -> 
         check_numbers(BEFORE, after)
     with pytest.raises(ValueError, match="node1 is not in it"):
         with_agreed(after, agreed_text(BEFORE))
+
+
+def test_a_refusal_of_too_many_new_numbers_speaks_of_the_number() -> None:
+    with pytest.raises(Refused, match="node1 would leave the farm to get the number 7"):
+        check_members(BEFORE, numbered(7, 8, 2))
 
 
 def test_a_server_may_get_a_free_number_or_a_new_name() -> None:
