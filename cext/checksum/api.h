@@ -2,6 +2,8 @@
 // The checksum engine's interface for Python. Plain declarations only, because cffi reads this file, too.
 // A *run* (also *pass*) compares two trees over a connection. The *source* is the side whose tree counts (source.c).
 // The *target* leads the run, and may make its own tree equal (target.h).
+// A *memo* is a file in which a side remembers the state of its files, so that a later run need not read those that
+// were equal and are unchanged (memo.h). In this engine a *folder* is any directory of the tree.
 #ifndef CHECKSUM_API_H
 #define CHECKSUM_API_H
 
@@ -27,7 +29,7 @@ enum checksum_finding {
 	CHECKSUM_META = 5,	// mode, owner, time or extended attributes
 	CHECKSUM_LINKS = 6,	// the file's hard links differ between target and source
 	CHECKSUM_CHANGING = 7,	// it changed each time it was read, or a program had a file lease (F_SETLEASE)
-	CHECKSUM_UNREADABLE = 8 // the source cannot read it, or it is a mount point on either side
+	CHECKSUM_UNREADABLE = 8 // the source cannot read it, its path is too long, or either side has a mount there
 };
 
 struct checksum_options {
@@ -36,8 +38,9 @@ struct checksum_options {
 	int out_fd;
 	int report_fd;	       // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
 	const char *memo_path; // this side's memo; NULL: none, so everything is read
-	// Not 0: the memo is valid for all runs that give this number, even through different mounts. The caller keeps
-	// the file system mounted while it uses the number.
+	// 0: a memo is valid only for runs that reach the tree through the same mount. Any other number replaces the
+	// mount's id in that check, so runs with the same number share a memo even if each has a new bind mount. The
+	// caller must keep the file system mounted while it uses the number.
 	uint64_t memo_scope;
 	// While this file is not empty, the target's copy is still as before the resync. The target empties the file
 	// durably before its first change. NULL: none.
@@ -78,12 +81,12 @@ struct checksum_progress {
 	uint64_t bytes_hashed;	   // contents that this side has read and hashed
 	uint64_t bytes_compared;   // contents of files that both sides have compared block by block
 	uint64_t bytes_to_compare; // the sizes of those files, as far as they are known yet
-	uint64_t files_differing;  // differences in the report; one name may have two
+	uint64_t files_differing;  // differences in the report; one name may have several
 	uint64_t bytes_differing;  // contents that the source sends, or would send
 	uint64_t bytes_sent;	   // on the connection, with all overhead
 	uint64_t bytes_received;
 	uint64_t dirs_differing; // directories whose lists the target must ask for
-	uint64_t dirs_listed;	 // directories whose lists the target has worked through
+	uint64_t dirs_listed;	 // directories whose lists the target has worked through; repeats count
 	uint64_t dirs_done;	 // directories whose files are compared, too
 	uint64_t files_changing; // names reported as CHECKSUM_CHANGING
 	uint64_t errors;	 // findings of CHECKSUM_UNREADABLE: the target may still differ there

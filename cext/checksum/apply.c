@@ -34,11 +34,11 @@ int apply_make(int folder, const struct entry_message *wanted)
 
 struct deletion {
 	struct run *run;
-	char first[NAME_BYTES]; // the first directory that delete_flat() has met
+	char first[NAME_BYTES]; // the first directory that delete_unless_folder() has met
 };
 
 // Deletes an entry that is not a directory; stops at the first directory.
-static int delete_flat(void *context, int folder, const struct entry *entry, struct scratch *scratch)
+static int delete_unless_folder(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct deletion *deletion = context;
 
@@ -81,7 +81,7 @@ static int go_down(struct run *run, int root, const char *top, char path[PATH_BY
 	struct deletion deletion = {.run = run};
 	const char *first = deletion.first;
 	AUTO_CLOSE int fd = tree_open_folder(root, path);
-	int result = fd < 0 ? -1 : tree_each(fd, scratch, delete_flat, &deletion);
+	int result = fd < 0 ? -1 : tree_each(fd, scratch, delete_unless_folder, &deletion);
 	size_t length = strlen(path);
 
 	if (result != 1)

@@ -16,7 +16,7 @@ int apply_delete(struct run *run, int folder, const char *name, int is_folder, s
 // Makes a new entry: an empty file, a directory, symlink, device, FIFO or socket.
 int apply_make(int folder, const struct entry_message *wanted);
 // Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because changing the owner clears
-// bits of the mode and file capabilities.
+// bits of the mode and file capabilities. If `xattrs` is NULL, the attributes are not written.
 int apply_meta(int fd, const struct meta *meta, const struct buffer *xattrs);
 // Gives the inode at `path` the further name `name` in `folder`. Fails with ESTALE if its number is not `inode`.
 int apply_link(int root, const char *path, uint64_t inode, int folder, const char *name);

@@ -27,13 +27,13 @@ enum frame_type {
 	// source to target
 	FRAME_FOLDER,	   // string folder, u64 inode, u64 names, digest sum, u8 flags
 	FRAME_SCANNED,	   // all folders were sent
-	FRAME_ENTRIES,	   // u32 request, u8 flags, entries
+	FRAME_ENTRIES,	   // u32 request, u8 enum entries_flag, then entries or an errno (message.h)
 	FRAME_BLOCKS,	   // u32 request, u64 offset, data
 	FRAME_ZEROS,	   // u32 request, u64 offset, u64 length, u8 hole
 	FRAME_SEGMENT_END, // u32 request, u8 status, u32 errno, u64 bytes that differ
 	FRAME_PROBE_DATA,
 	FRAME_COMMITTED,
-	FRAME_TROUBLE, // u32 finding, u32 errno, string folder, string name
+	FRAME_TROUBLE, // u32 finding, u32 errno, string folder, string name: the source cannot scan it
 	FRAME_TYPES
 };
 

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The target's half of comparing contents: hashes its blocks, sends the digests, writes the blocks that come back. The
-// target changes each file in place, and sets the file's time and mode last.
+// target changes each file in place, and sets the file's time and mode last. A *job* compares one file, and each of
+// its requests covers one *segment*, a range of that file. target.h explains *sweep* and *copying pass*.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -265,7 +266,7 @@ static int hash_ranges(struct target *target, struct slot *slot, const struct ma
 		if (mapping_is_intact(mapping))
 			digest_blocks(secret, mapping->data + done, want, digests);
 		if (!mapping_is_intact(mapping)) {
-			// If the disk cannot read this piece, all its blocks get the digest 0, which matches no real
+			// If the disk cannot read this range, all its blocks get the digest 0, which matches no real
 			// block. So they differ, and a copying pass writes them again.
 			if (!read_or_zeros(fd, data, want, slot->offset + done))
 				digest_blocks(secret, data, want, digests);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Hashes: XXH3-128 of libxxhash (BSD-2-Clause) with a secret that is new for each run. A program that knows the
-// secret could write two different files with the same hash. So the programs that write the files must not know it.
+// Hashes: XXH3-128 of libxxhash (BSD-2-Clause) with a secret. The secret for comparing is new for each run; the one for
+// a memo's stamps (memo.h) is kept in a file. A program that knows the secret could write two different files with the
+// same hash. So the programs that write the files must not know it.
 #ifndef CHECKSUM_DIGEST_H
 #define CHECKSUM_DIGEST_H
 

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The target's directories: which must still be listed, and what happens when one is done.
+// target.h explains *sweep*; memo.h explains *memo*.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Compares one name of the source's list with the target's entry of that name. Changes nothing in the tree.
+// target.h explains *reporting pass*.
 #include <errno.h>
 #include <string.h>
 #include <unistd.h>
@@ -185,7 +186,8 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	struct linked_inode *other;
 	int there = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
 
-	COUNT(&target->run, files_seen, !there); // the scan of this side has counted the names that exist here
+	// This side's scan has counted the names that exist here, unless the run is limited to named paths.
+	COUNT(&target->run, files_seen, !there);
 	if (listing->fd >= 0 && !there && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
 	verdict->there = there;

@@ -43,21 +43,21 @@ static void insert(size_t *table, size_t slots, uint64_t inode, size_t value)
 static int grow(struct links *links)
 {
 	size_t room = links->room ? links->room * 2 : 64, slots = room * 4;
-	struct linked_inode *names = realloc(links->inodes, room * sizeof(*names));
+	struct linked_inode *inodes = realloc(links->inodes, room * sizeof(*inodes));
 	size_t *by_source = calloc(slots, sizeof(*by_source));
 	size_t *by_target = calloc(slots, sizeof(*by_target));
 
-	if (names)
-		links->inodes = names;
-	if (!names || !by_source || !by_target) {
+	if (inodes)
+		links->inodes = inodes;
+	if (!inodes || !by_source || !by_target) {
 		free(by_source);
 		free(by_target);
 		return -1;
 	}
 	for (size_t i = 0; i < links->count; i++) {
-		insert(by_source, slots, names[i].source, i + 1);
-		if (names[i].target)
-			insert(by_target, slots, names[i].target, i + 1);
+		insert(by_source, slots, inodes[i].source, i + 1);
+		if (inodes[i].target)
+			insert(by_target, slots, inodes[i].target, i + 1);
 	}
 	free(links->by_source);
 	free(links->by_target);

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Remembers hard links: for each inode of the source that has several names, which inode of the target is its copy.
+// A *reporting pass* only compares, and changes nothing (target.h).
 #ifndef CHECKSUM_LINKS_H
 #define CHECKSUM_LINKS_H
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Makes one directory like the source's list of it: reconciles each name, deletes what the source lacks, and at last
-// sets the directory's own metadata.
+// sets the directory's own metadata. Only a *copying pass* changes anything; a *reporting pass* reports what differs.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -19,7 +19,8 @@ struct mapping {
 };
 
 // Installs the handler for SIGBUS, once. The handler passes faults outside of these mappings on to the previous
-// handler. If this handler is not installed, or other code has replaced it, mapping_open() maps nothing.
+// handler. mapping_open() maps nothing if the last call of this function found that this handler is not installed,
+// that other code has replaced it, or that the calling thread blocks SIGBUS.
 void mapping_guard(void);
 // Maps [offset, offset + length) of a file for this thread; `offset` must begin a page. NULL if the range is short, or
 // not all of it is in the page cache: to read from the disk pread() is faster. Always NULL before Linux 6.5, which

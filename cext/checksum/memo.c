@@ -57,7 +57,8 @@ static int read_boot(char boot[40])
 	return fd >= 0 && read(fd, boot, 36) == 36 ? 0 : -1;
 }
 
-// Mixes the identity of one directory (mount, device, inode, birth time) into `head`.
+// Mixes the identity of one directory (mount, device, inode, birth time) into `head`. Clears `trusted_system` if the
+// directory's file system is not in TRUSTED or has no birth times.
 static int describe(struct memo *memo, int fd, struct head *head)
 {
 	struct statfs fs;
@@ -127,7 +128,7 @@ static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTE
 	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }
 
-// Opens a memo only if it is a regular file: the confined process can put anything into the memos' folder, and the
+// Opens a memo only if it is a regular file: the confined process can put anything into the memos' directory, and the
 // agent, which is not confined, opens memos, too. With O_CREAT, a link or special file is replaced. -1 and errno.
 static int open_file(const struct memo *memo, const char *end, int flags)
 {
@@ -144,7 +145,8 @@ static int open_file(const struct memo *memo, const char *end, int flags)
 	return unlinkat(folder, name, 0) ? -1 : open_regular(folder, name, flags);
 }
 
-// Loads a memo. Leaves `set` empty if the file is missing, or was written for another directory, mount or boot.
+// Loads a memo. Leaves `set` empty if the file is missing, too short or too large, or was written for another
+// directory, boot, or mount (see `memo_scope` in api.h).
 static int load(struct memo *memo, const char *end, struct memo_set *set, const struct head *now)
 {
 	struct head head;
@@ -206,9 +208,9 @@ static void believe(struct memo *memo, const struct memo_plan *plan)
 	memo->believed_attempts = plan->believed_attempts;
 }
 
-static int open_partial(struct memo *memo, struct head *head, int again)
+static int open_partial(struct memo *memo, struct head *head, int continues)
 {
-	memo->fd = open_file(memo, ".partial", O_RDWR | O_CREAT | (again ? 0 : O_TRUNC));
+	memo->fd = open_file(memo, ".partial", O_RDWR | O_CREAT | (continues ? 0 : O_TRUNC));
 	if (memo->fd < 0 || pwrite(memo->fd, head, sizeof(*head), 0) != sizeof(*head))
 		return -1;
 	// Cuts off the part of a stamp that an interrupted write may have left: new stamps begin there.

@@ -7,7 +7,8 @@
 // are equal now. Nothing else counts as proof. In particular, an equal mtime does not.
 // To *note* a name is to add its stamp to the memo.
 //
-// A copying pass writes a *partial* memo. If the pass succeeds, it *commits* that memo, which then is the *kept* memo.
+// A copying pass writes a *partial* memo. If the pass succeeds and no name was unreadable, it *commits* that memo,
+// which then is the *kept* memo.
 // The partial memo of an interrupted pass may name files whose data have not reached the target's disk yet.
 // A memo only saves time. If it cannot be written, as on a full disk, the run goes on, and the next run reads more.
 //
@@ -69,7 +70,8 @@ struct memo {
 	size_t pending_used;
 };
 
-// Loads this side's memos. If the options have no `memo_path`, no memo is read or written. -1: the run has failed.
+// Loads this side's memos. No memo is read or written if the options have no `memo_path`, or if the file system is not
+// trusted. -1: the run has failed.
 int memo_open(struct memo *memo, struct run *run);
 void memo_close(struct memo *memo);
 struct memo_plan {
@@ -78,7 +80,8 @@ struct memo_plan {
 	uint8_t attempt, believed_attempts;
 };
 // Begins a memo as the target has planned. If the memo cannot be written, `plan->id` becomes 0. The target sends the
-// plan after this call, so if the target writes no memo, the source writes no memo either.
+// plan after this call, so the source then writes no memo either. Without `memo_path`, or on a file system that is not
+// trusted, this does nothing and leaves the plan as it is.
 int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
 void memo_prefetch(const struct memo *memo, struct digest stamp);
@@ -87,7 +90,8 @@ unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
 // What all stamps of a directory share. `source_inode`: the number of the source's directory; the source passes 0.
 struct digest memo_folder(const struct memo *memo, const char *folder, uint64_t source_inode);
-// Whether this entry may go into the memo. It may not if it could change again and keep its stamp.
+// Whether this entry may go into the memo. It may not if it could change again and keep its stamp, or if this run
+// writes no memo.
 int memo_may_note(const struct memo *memo, const struct entry *entry);
 // Adds `stamps` to the memo, one digest after the other.
 void memo_add(struct memo *memo, const struct buffer *stamps);

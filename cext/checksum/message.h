@@ -7,7 +7,7 @@
 
 enum content_kind {
 	CONTENT_NONE = 0,  // nothing to read: device, FIFO, socket, directory
-	CONTENT_KNOWN = 1, // the source's memo proves it unchanged since `attempt`
+	CONTENT_KNOWN = 1, // the source's memo proves it unchanged since `attempt` (memo.h)
 	CONTENT_HASH = 2,  // `digest` is that of the contents, or of a symbolic link's text
 	CONTENT_LARGE = 3, // to be compared block by block
 	CONTENT_SKIP = 4   // unreadable, changing, or a mount point: the target keeps its entry; see skip_code()
@@ -40,7 +40,7 @@ struct entry_message {
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
 	// Changes when the source's file changes. The target hands it back in each segment request. It also skips a
-	// file that it found equal at the directory's previous listing, if the version is the same (equal_key()).
+	// large file that it made equal at the directory's previous listing, if the version is the same (equal_key()).
 	uint64_t version;
 	char link_text[LINK_BYTES];  // of a symbolic link
 	const unsigned char *xattrs; // points into the frame; in the format of xattrs_read()
@@ -53,6 +53,7 @@ static inline int skip_code(const struct entry_message *m)
 	return m->kind == CONTENT_SKIP ? (int)(m->digest.low & 4095) : 0;
 }
 
+// Asks the source to compare a *segment*: one range of a file.
 struct segment_request {
 	uint32_t request; // the number that the answers repeat
 	uint64_t version;

@@ -11,6 +11,7 @@
 //   NAME_BLOCKS      compares the blocks, and writes those that differ  compares the blocks
 //   NAME_META        sets owner, mode, time and attributes             reports it
 // (1) If the run is limited to a "path/" above this directory, it lists the directory.
+// A copying pass (CHECKSUM_COPY) also reports the differences that it repairs.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

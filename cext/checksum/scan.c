@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Reads one directory and makes its digest.
+// Reads one directory and makes its digest. memo.h explains *memo*, *stamp* and *attempt*.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Describes one directory: as one digest that both sides can compare, and as a list of entries.
+// memo.h explains *memo*, *stamp* and *attempt*.
 #ifndef CHECKSUM_SCAN_H
 #define CHECKSUM_SCAN_H
 
@@ -40,8 +41,9 @@ struct examined {
 	struct buffer *xattrs; // is scratch->more, so the next examine() overwrites it
 };
 
-// Reads an entry, but not the contents that the memo proves unchanged. `all`: reads attributes and a symlink's text
-// even if the memo proves them unchanged. 0, or -1 and errno if the entry is changing: see skip() in scan.c.
+// Reads an entry, but not contents that exceed SMALL_FILE or that the memo proves unchanged. `all`: reads attributes
+// and a symlink's text even if the memo proves them unchanged.
+// 0, or -1 and errno if the entry is changing: see skip() in scan.c.
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
 	    struct examined *found);
 // Opens a file for reading, with O_NOATIME if that is permitted.

@@ -309,7 +309,7 @@ static int start(struct source *source, struct frame *frame)
 {
 	struct memo_plan plan;
 
-	take_u8(&frame->body); // enum checksum_reads, unused here: `believed` says which memo to trust
+	take_u8(&frame->body); // enum checksum_reads, unused here: `believed` says which memo to trust (memo.h)
 	plan.id = take_digest(&frame->body);
 	plan.believed = take_digest(&frame->body);
 	plan.attempt = take_u8(&frame->body);

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The target's main loop: plans the run, asks the source for lists and contents, and takes its answers.
+// target.h explains *sweep*; memo.h explains *memo*, *stamp* and *attempt*.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>
@@ -162,7 +163,7 @@ static int take_frame(struct target *target)
 	}
 }
 
-static int same_id(struct digest a, const struct digest theirs[2])
+static int peer_has_id(struct digest a, const struct digest theirs[2])
 {
 	return (a.low || a.high) && (digest_same(a, theirs[0]) || digest_same(a, theirs[1]));
 }
@@ -179,16 +180,16 @@ static int make_plan(struct target *target, const struct digest theirs[2], struc
 	plan->attempt = 1;
 	if (target->writes && getrandom(&plan->id, sizeof(plan->id), 0) != sizeof(plan->id))
 		return run_fail(&target->run, errno, "the kernel gives no random numbers: %s", strerror(errno));
-	if (o->resume && same_id(memo->partial.id, theirs)) {
+	if (o->resume && peer_has_id(memo->partial.id, theirs)) {
 		believed = &memo->partial;
 		if (digest_same(believed->id, theirs[1]) && believed->attempts < ATTEMPTS_MAX && target->writes) {
 			plan->id = believed->id;
 			plan->attempt = (uint8_t)(believed->attempts + 1);
 		}
 	} else if (o->reads == CHECKSUM_QUICK) {
-		if (same_id(memo->kept.id, theirs))
+		if (peer_has_id(memo->kept.id, theirs))
 			believed = &memo->kept;
-		else if (same_id(memo->partial.id, theirs))
+		else if (peer_has_id(memo->partial.id, theirs))
 			believed = &memo->partial;
 	}
 	if (believed) {
@@ -259,7 +260,7 @@ static unsigned int listings(const struct target *target)
 	return count;
 }
 
-// Keeps the window full. Contents are asked for before further lists, so that few files wait.
+// Keeps up to WINDOW requests under way. Contents are asked for before further lists, so that few files wait.
 static int ask_more(struct target *target)
 {
 	while (target->slots_in_use < WINDOW) {
@@ -324,8 +325,9 @@ static void wait_for_slack(uint64_t since)
 		nanosleep(&(struct timespec){.tv_nsec = (long)(SLACK_NS - passed)}, NULL);
 }
 
-// Syncs the target's disk. Then both sides commit their memos, unless a name was unreadable. Before its own commit the
-// target waits for SLACK_NS, so that a change after the run gets another ctime than the run's last change.
+// Syncs the target's disk. Then both sides commit their memos, unless a name was unreadable. If the run has listed
+// any directory, the target waits for SLACK_NS before its own commit, so that a change after the run gets another ctime
+// than the run's last change.
 static int make_durable(struct target *target)
 {
 	struct run *run = &target->run;

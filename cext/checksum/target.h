@@ -5,6 +5,8 @@
 // blocks of files that may differ. One thread takes the source's answers and writes to the tree. Other threads read and
 // hash.
 // A *sweep* lists all directories that may differ. The next sweep lists again those directories that changed meanwhile.
+// The *memo* remembers which names were equal, so that the next run need not read their contents (memo.h).
+// In names, `folder` means any directory of the tree, not the mirror's folder.
 #ifndef CHECKSUM_TARGET_H
 #define CHECKSUM_TARGET_H
 
@@ -17,7 +19,7 @@
 // Directories that must be listed, each once.
 struct todo {
 	char **folders;
-	size_t count, room, next; // `next`: the first folder not asked for yet; those before it are freed
+	size_t count, room, next; // `next`: the first directory not asked for yet; those before it are freed
 	struct hashset known;
 };
 
@@ -31,7 +33,7 @@ struct folder {
 	int has_busy;	       // a file's contents changed meanwhile: only the other files may go into the memo
 };
 
-// A regular file whose contents are being compared, segment by segment.
+// A regular file whose contents are being compared, segment by segment. A *segment* is the range of one request.
 struct file_job {
 	struct file_job *next;
 	struct folder *folder;
@@ -132,6 +134,7 @@ int folder_again(struct target *target, struct folder *folder, const char *name)
 // As folder_again(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
+// If it `has_busy`, only the last sweep adds it to the memo, without the files that changed.
 void folder_done(struct target *target, struct folder *folder);
 // Call this if the directory holds a further name of `inode`. The directory then counts as equal only when the job for
 // the inode's first name has ended, and has found the file neither changed nor unreadable.
@@ -189,8 +192,8 @@ void listing_free(struct listing *listing);
 // Queues a file to be compared, unless the previous sweep made it equal. If `mine` is NULL, only counts its bytes.
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	      const struct entry *mine, int is_new, int meta_differs);
-// Asks for the next part of the oldest job, in `slot`. 1: the request is sent, or a hasher thread will send it. 0: the
-// job has ended without a request. -1: the run has failed.
+// Asks for the next segment of the oldest job, in `slot`. 1: the request is sent, or a hasher thread will send it.
+// 0: the job has ended without a request. -1: the run has failed.
 int job_ask(struct target *target, struct slot *slot);
 // Hashes the range of the slot `item`, and sends its request.
 void hash_segment(void *context, void *item, struct scratch *scratch);

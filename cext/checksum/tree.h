@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Reads a directory tree without ever leaving it: every path is opened with openat2(2) beneath the root, through no
 // symbolic link, and into no other mount than those of the replicated directories (parts.h).
+// In names, `folder` means any directory of the tree, not the mirror's folder.
 #ifndef CHECKSUM_TREE_H
 #define CHECKSUM_TREE_H
 
@@ -34,7 +35,7 @@ struct local {
 
 struct entry {
 	const char *name;    // "" is the directory itself
-	struct digest stamp; // its stamp in the memo, if scan.c has made it already
+	struct digest stamp; // hash of its path and inode (memo.h); zero until scan.c has made it
 	size_t name_length;
 	struct meta meta;
 	struct local local;

@@ -14,7 +14,7 @@ enum mirror_ack_mode {
 };
 
 // alone: operations are answered when this node has them. paired: every change also goes to the peer. undecided: the
-// peer is lost; changes are made here, but not answered. refusing: changes fail with EIO.
+// peer is lost; changes are made here, but not answered. refusing: changes of replicated files fail with EIO.
 enum mirror_state {
 	MIRROR_ALONE,
 	MIRROR_PAIRED,
@@ -29,7 +29,7 @@ enum mirror_event_kind {
 	// fine events.
 	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to 16 MiB (fine: 64 KiB)
 	MIRROR_EVENT_INODE,	      // attributes of `handle`
-	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB
+	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB with one name
 	MIRROR_EVENT_OVERFLOW,	      // events up to `number` were lost: anything may have changed
 	MIRROR_EVENT_CHECKPOINT,      // the changes reported up to event number `offset` are on both disks
 	MIRROR_EVENT_WHOLE,	      // all of the file `handle`; dirty.c says when
@@ -42,7 +42,7 @@ enum mirror_event_kind {
 };
 
 // The file handle of an inode. The low 16 bits of `type` are the file system's type of handle. The bits above are the
-// number of the part (../parts.h).
+// number of the *part*: which of the mirror's directories holds the inode (../parts.h).
 struct mirror_handle {
 	uint32_t type;
 	uint32_t size;
@@ -68,7 +68,7 @@ struct mirror_config {
 	int workers;
 	int ack_mode;	    // enum mirror_ack_mode
 	int state;	    // enum mirror_state at the start: alone or undecided
-	uint32_t peer_ms;   // the peer is lost after this silence, or if its disk is busy three times as long
+	uint32_t peer_ms;   // drop a peer that is silent this long, or whose disk stalls or is full 3 times as long
 	uint64_t lag_bytes; // while more than this is unacknowledged, every change waits
 };
 
@@ -113,7 +113,7 @@ int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t st
 int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
 // Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until
-// mirror_thaw or mirror_stop, for example for the last round of a resync and the attach after it.
+// mirror_thaw or mirror_stop, for example while a resync sends the last changes and attaches the peer.
 void mirror_freeze(struct mirror *fs);
 void mirror_thaw(struct mirror *fs);
 // Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
@@ -122,7 +122,8 @@ void mirror_thaw(struct mirror *fs);
 // that confirms events must not call it.
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
-// Waits until the peer has acknowledged everything.
+// Sends the modification times that are due, and waits until the peer has acknowledged everything. 0, -ETIMEDOUT, or
+// -ENOTCONN if no peer is attached.
 int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms);
 // Treats the peer as lost. The event's text is "detached": by that word the agent knows that it ended the stream
 // itself.
@@ -206,8 +207,9 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way.
 // If `ms` is 0, the call ends the pause instead.
 void receiver_pause(uint32_t ms);
-// Tells a trial (pause.c) which pieces (64 KiB of any file) the receiver has written. Puts the numbers of at most
-// `room` pieces into `out`, and forgets those pieces. Returns how many numbers `out` holds.
+// Says where the receiver has written, for a *trial*: a test start of the application on a clone of the copy (pause.c).
+// *Piece* n is the 64 KiB at offset n * 64 KiB, modulo 1 TiB; the receiver does not note in which file. Puts the
+// numbers of at most `room` written pieces into `out`, and forgets those pieces. Returns how many numbers `out` holds.
 uint32_t receiver_written(uint32_t *out, uint32_t room);
 
 #endif

@@ -30,7 +30,7 @@ static int part_of(const struct job *job)
 	return part_below(&job->receiver->parts, handle_part(&job->on->handle), job->name);
 }
 
-// Writes the path of `name` in `dir`. If that path is too long, its deepest folders are left out, as in exclude.c.
+// Writes the path of `name` in `dir`. If it is too long, its deepest directories are left out, as in exclude.c.
 static void path_of(const struct bound_inode *dir, const char *name, char path[EXCLUDE_PATH_BYTES])
 {
 	const char *above = dir->path ? dir->path : "";
@@ -41,7 +41,7 @@ static void path_of(const struct bound_inode *dir, const char *name, char path[E
 
 // Whether `name` in `dir` is excluded on this node. With `moves`, also whether a pattern names a path below it.
 // No frame of an honest primary touches such a name.
-// `dir->path` is the path under which the directory got its fid, so it is out of date after a move.
+// `dir->path` is the path under which the directory got its fid (wire.h), so it is out of date after a move.
 // The answer is still right: a directory may be moved only if no pattern names anything below it by path.
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
@@ -54,11 +54,11 @@ static bool excluded_here(const struct job *job, const struct bound_inode *dir, 
 	return exclude_entry(patterns, path) || (moves && exclude_moves(patterns, path));
 }
 
-// Remembers the inode of `fd` under the fid (wire.h) that the frame names. Takes `fd` over.
-static int add_inode(struct job *job, int fd, bool data)
+// Remembers the inode of `fd` under the fid that the frame names. Takes `fd` over.
+static int add_inode(struct job *job, int fd, bool writable)
 {
 	char path[EXCLUDE_PATH_BYTES];
-	int error = fid_add(job->receiver, job->frame->other, part_of(job), fd, data);
+	int error = fid_add(job->receiver, job->frame->other, part_of(job), fd, writable);
 	struct bound_inode *inode;
 
 	if (error || !job->receiver->config->excluded)
@@ -83,16 +83,16 @@ static int do_make(struct job *job)
 {
 	const struct frame *frame = job->frame;
 	int fd = -1, error;
-	bool data;
+	bool writable;
 
 	if (job->on->type != S_IFDIR)
 		return -ENOTDIR;
 	inode_act_as(frame->uid, frame->gid, frame->umask & 0777);
 	error = inode_make(job->fd, frame->op, job->name, job->second, frame->mode, frame->rdev, &fd);
-	data = fd >= 0;
-	if (!error && !data)
+	writable = fd >= 0;
+	if (!error && !writable)
 		error = fd = inode_lookup(job->fd, job->name, O_PATH);
-	return error < 0 ? error : add_inode(job, fd, data);
+	return error < 0 ? error : add_inode(job, fd, writable);
 }
 
 static int do_link(struct job *job)

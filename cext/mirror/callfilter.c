@@ -32,7 +32,8 @@
 #endif
 
 // The system calls that applying frames needs, and those of Python, libc and OpenSSL beside it. make_filter() allows a
-// few more with certain arguments. All others answer ENOSYS, as if the kernel did not have them.
+// few more with certain arguments, and answers EPERM for other arguments. All other calls answer ENOSYS, as if the
+// kernel did not have them.
 static const int allowed_calls[] = {
     // files that are open
     SYS_read,

@@ -2,7 +2,7 @@
 // The *cage* is the sandbox of the process that applies what the peer sends.
 // After mirror_confine() that process sees a file system of its own:
 // read-only copies of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py names.
-// Most of /proc would lead to the host's files. The process reaches the replicated directory and its own folder only
+// Most of /proc would lead to the host's files. The process reaches the replicated directory and `receiver_folder` only
 // through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All
 // mounts in the cage are nodev. The process loses its descriptors of other files, but keeps pipes and sockets.
 // The process keeps the capabilities that it needs to create files with any owner, mode and attributes. One of them,
@@ -148,7 +148,7 @@ static int copy_from_host(struct place *place)
 	return place->fd < 0 && length < 0 && place->fd != -ENOENT ? place->fd : 0;
 }
 
-// Makes the folders above `path` in the new root.
+// Makes the directories above `path` in the new root.
 static int make_path(const char *path)
 {
 	char at[4200];

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Starts, stops and steers the primary's data path: the functions of api.h.
+// Starts, stops and steers the primary's data path. api.h describes the mirror_*() functions.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <signal.h>

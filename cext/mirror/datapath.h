@@ -177,7 +177,7 @@ struct mirror {
 	uint64_t epoch;			// of this node's generation: the peer refuses the frames of an earlier primary
 	uint64_t seq;			// number of the last frame that was sent or queued
 	uint64_t lag_bytes, lag_frames; // sent or queued, and not acknowledged yet
-	uint64_t pinged_ns, heard_ns;	// time of our last ping, and of the peer's last answer
+	uint64_t pinged_ns, heard_ns;	// time of the last periodic ping, and of the peer's last answer
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer has been busy or silent for over half of `peer_ms`
 	bool full;			// the peer's disk is full, and an event said so
@@ -216,7 +216,7 @@ void event_say(struct mirror *fs, int kind, int code, const char *text);
 // The next two functions return `error`. They tell Python if `error` means that this node's disk fails.
 // For the result of a sync:
 int event_after_sync(struct mirror *fs, int error);
-// For the result of a read, a look-up or a change:
+// For the result of a read, a look-up or a change (at most one event a second):
 int event_after_io(struct mirror *fs, int error);
 // Waits for room in the ring, so that the events of the caller's change are not lost.
 void event_wait_room(struct event_ring *ring);
@@ -225,6 +225,7 @@ void event_wait_room(struct event_ring *ring);
 void event_wait(struct event_ring *ring, uint64_t number);
 
 // exclude.c
+// Whether a pattern matches this name. Does not look at `parent->excluded`.
 bool excluded_name(struct mirror *fs, struct inode *parent, const char *name);
 // Whether a pattern names something below this directory by its path: a move would change what is excluded.
 bool excluded_below(struct mirror *fs, struct inode *parent, const char *name);
@@ -258,6 +259,7 @@ struct change {
 // Sends the change if there is a peer and the inode is not excluded. May delay the reply of `change->op`, or fail it.
 void stream_change(struct mirror *fs, struct change *change);
 // Whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its fid.
+// False for an excluded file, and while no peer is attached.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
 // The caller of the remaining functions of stream.c must hold stream_lock.
 void stream_change_locked(struct mirror *fs, struct change *change);
@@ -355,7 +357,7 @@ void change_names(struct worker *worker, change_maker *make, void *context);
 // peer.c
 void *peer_sender(void *fs); // thread of one stream: sends the queue
 void *peer_acks(void *fs);   // thread of one stream: reads acknowledgements
-void *peer_clock(void *fs);  // thread of the mount: pings, drops a silent or slow peer, sends times
+void *peer_clock(void *fs);  // thread of the mount: pings, drops a silent, slow or full peer, sends times
 struct pending *peer_take_pending(struct mirror *fs); // empties `syncs` and `first_pending`. stream_lock held
 // Calls op_done() for the list's operations, and frees its other items. The caller must not hold stream_lock.
 void peer_finish(struct mirror *fs, struct pending *list, int error);

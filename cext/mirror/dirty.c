@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // Reports to the activity log, before each change, what the change may touch.
 //
-// *Coarse* events name 16 MiB of a file, its attributes, all of it, or a directory. A change waits until its coarse
-// event is durable. Only the first change in an extent gets a coarse event: see forget_old_reports(). A directory's
-// event covers its names and the small files in it, so making a thousand files costs one event. After a crash
-// everything that coarse events named is compared.
+// *Coarse* events name 16 MiB of a file, its attributes, all of it, a directory, or the name of a subdirectory with all
+// below it. A change waits until its coarse event is durable. Only the first change in an extent gets a coarse event:
+// see forget_old_reports(). A directory's event covers its names and the small files in it, so making a thousand files
+// costs one event. After a crash everything that coarse events named is compared.
 //
-// *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file that was truncated, renamed or got
-// a further name. They come in addition while the peer is away, and no change waits for them. A resync sends what
+// *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file, for example at a truncate, rename or
+// link. They come in addition while the peer is away, and no change waits for them. A resync sends what
 // the fine events name, and the attributes, whole files and names that coarse events named while the peer was away. It
 // also compares the extents that coarse events named between the last checkpoint and the loss of the peer.
 //
@@ -27,8 +27,8 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// Every extent is reported again when a checkpoint begins, after mirror_report_again(), and when the peer comes or
-// goes.
+// Every extent is reported again when a checkpoint begins, after mirror_report_again(), and at each change of
+// fs->state, as when the peer comes or goes. Each of these begins a new *round* of reports.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)
@@ -41,7 +41,7 @@ static void forget_old_reports(struct mirror *fs, struct inode *inode)
 	}
 }
 
-// Finds out whether the file is too large for its directory's event.
+// Finds out whether the file needs events of its own, because its directory's event does not cover it.
 static void measure_file(struct mirror *fs, struct inode *inode)
 {
 	struct stat st;
@@ -242,7 +242,7 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 //
 // A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
 // file's contents into it. So while the peer is away, a file that loses one of several names is reported as a whole.
-// The next round then compares it under a remaining name.
+// When the resync next sends what has changed meanwhile, it compares the file under a remaining name.
 int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory)
 {
 	bool name_is_enough = is_directory || (is_paired(fs) && is_small_at(fs, dir, name));

@@ -4,7 +4,7 @@
 #include "../exclude.h"
 #include "datapath.h"
 
-// Writes the path of `name` in `inode`. If that path is too long, its deepest folders are left out. Patterns then match
+// Writes the path of `name` in `inode`. If it is too long, its deepest directories are left out. Patterns then match
 // as for the whole path: they need only its first names and its last. The peer does the same (apply.c).
 static void path_of(struct mirror *fs, struct inode *inode, const char *name, char *path, size_t room)
 {

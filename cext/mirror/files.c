@@ -13,13 +13,13 @@
 #include "../bulk.h"
 #include "datapath.h"
 
-#define ANY_SIZE	  (1ull << 32)	// every file system holds files of this size
+#define ALWAYS_FITS_BYTES (1ull << 32)	// every file system holds files of this size
 #define NEARLY_FULL_BYTES (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
 // 0 if the file may grow to `end` bytes. -EFBIG if that is more than MAX_SIZE, or more than its file system allows.
 static int range_fits(int fd, uint64_t end)
 {
-	if (end <= ANY_SIZE)
+	if (end <= ALWAYS_FITS_BYTES)
 		return 0;
 	return end > MAX_SIZE || lseek(fd, (off_t)end, SEEK_SET) < 0 ? -EFBIG : 0;
 }

@@ -50,7 +50,7 @@ int handle_of(int fd, int part, struct mirror_handle *handle)
 	return 0;
 }
 
-static const struct parts *only_parts;
+static const struct parts *only_parts; // if set, the only descriptors through which the sandbox allows handles
 
 void handles_open_through(const struct parts *parts)
 {
@@ -163,7 +163,7 @@ static int make(int dir, int op, const char *name, const char *target, uint32_t 
 		return or_errno(mknodat(dir, name, mode, rdev));
 	case WIRE_SYMLINK:
 		return or_errno(symlinkat(target, dir, name));
-	case WIRE_TMPFILE: // needs a path, and an O_PATH descriptor has one only in /proc
+	case WIRE_TMPFILE: // the file gets no name, so the path is that of its directory
 		*fd = or_errno(open(proc_path(dir).text, O_TMPFILE | O_RDWR | O_CLOEXEC, mode & 07777));
 		break;
 	default:

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Operations on inodes below one directory, found by file handle; both ends of the stream use them. A function that
 // can fail returns 0 or more on success, and -errno on failure. A descriptor may be O_PATH, or an open file.
+// In a mirror of several directories, each directory is a *part*, and all have one root: see ../parts.h.
 #ifndef FARM_MIRROR_INODE_H
 #define FARM_MIRROR_INODE_H
 

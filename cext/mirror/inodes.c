@@ -11,9 +11,9 @@
 // that are used often may exceed this by half, and files that lose their name are always kept open.
 #define OPEN_PATHS 32768
 
-// A file stays open after this many reads and writes. Before that it is closed after each of them, because file systems
-// do useful work when a file is closed: ext4 writes out a file that was truncated and written again, and XFS frees the
-// space that it reserved.
+// A file stays open after this many uses (reads, writes, syncs, seeks), if OPEN_PATHS allows it. Before that it is
+// closed after each use, because file systems do useful work when a file is closed: ext4 writes out a file that was
+// truncated and written again, and XFS frees the space that it reserved.
 #define KEEP_AFTER_USES 8
 
 static uint64_t slot_of(uint64_t ino)
@@ -36,8 +36,8 @@ pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode)
 	return &fs->stripes[inode->fid % STRIPES];
 }
 
-// The inode number that programs see. Inodes of two parts may have the same number in their own file systems, so the
-// part goes into the uppermost bits, which no file system uses.
+// The inode number that programs see. Inodes of two parts (../parts.h) may have the same number in their own file
+// systems, so the part goes into the uppermost bits, which no file system uses.
 uint64_t inode_ino(int part, uint64_t ino)
 {
 	return part > 1 ? ino ^ (uint64_t)(part - 1) << 56 : ino;

@@ -61,7 +61,7 @@ static bool is_over(struct receiver *receiver)
 	return poll(waiting, 2, 200) > 0;
 }
 
-// Applies a frame. While the disk is full, tries the frame again until there is room or the primary ends the stream.
+// Applies a frame. While the disk is full, tries the frame again until there is room, or until is_over().
 // Applications on the primary wait meanwhile. No frame is skipped, so this copy stays consistent, and may be promoted.
 static int apply_when_room(struct receiver *receiver, struct intake *intake, const struct frame *frame,
 			   const char *payload)

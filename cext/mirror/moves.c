@@ -33,6 +33,8 @@ static int make_link(struct worker *worker, struct inode *parent, struct inode *
 	int dir = inode_get(fs, parent), error = dir < 0 ? dir : 0, fd;
 	struct stat st;
 
+	// The peer could not make the same link if only one of the two names is excluded. Nor could it if it cannot be
+	// told which file is meant (stream_lacks), as with an O_TMPFILE file that was made before this stream began.
 	if (!error &&
 	    ((parent->excluded || excluded_name(fs, parent, name)) != inode->excluded || stream_lacks(fs, inode)))
 		error = -EXDEV;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Looks names up and makes inodes. A new inode is made here first and then sent. The kernel holds the directory's lock
-// until the reply, so no other change of the same name comes between.
+// until the reply, so no other change of the same name comes between. For O_TMPFILE see make_nameless().
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -17,7 +17,7 @@
 #define WRITTEN_PIECES (1u << 24) // beyond 1 TiB the numbers begin again
 
 // A bit for each piece. note_written() sets it after the write, and pairs with receiver_written(), which clears it
-// before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next round.
+// before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next call.
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
 // 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and is_paused() loads it under

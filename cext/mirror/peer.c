@@ -241,15 +241,15 @@ static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 	for (const struct pending *each = fs->syncs; each; each = each->next)
 		if (now > each->since_ns && now - each->since_ns > longest)
 			longest = now - each->since_ns;
-	// Also count how long the peer has waited for room on its disk, even in mode async, where no change waits for
-	// an answer.
+	// Also count how long the peer has waited for room on its disk, even in mode async, where changes wait only
+	// while the peer is too far behind.
 	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_since_ns > longest)
 		longest = fs->full_heard_ns - fs->full_since_ns;
 	return longest;
 }
 
-// Drops a peer that is silent for `peer_ms`. A peer that answers but has a slow disk gets PATIENCE times as long.
-// Applications wait meanwhile, and an event reports the slow disk.
+// Drops a peer that is silent for `peer_ms`. A peer that answers but has a slow or full disk gets PATIENCE times as
+// long. Applications wait meanwhile, and an event says why. Also pings a peer that has applied all frames.
 static void watch_peer(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);

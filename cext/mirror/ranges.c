@@ -156,7 +156,7 @@ void do_copy(struct worker *worker)
 	struct inode *from = inode_of(fs, worker->in->nodeid), *to = inode_of(fs, in->nodeid_out);
 
 	// The peer cannot copy from an excluded file, which it does not have. It may also be unable to copy from one
-	// part to another, because it may keep them on two file systems.
+	// of the mirror's directories to another, because it may keep them on two file systems.
 	if ((from->excluded && !to->excluded) || handle_part(&from->handle) != handle_part(&to->handle)) {
 		reply(worker, -EXDEV, NULL, 0);
 		return;

@@ -16,7 +16,7 @@
 #include "wire.h"
 
 #define FID_BUCKETS  65536
-#define HELPERS	     2
+#define HELPERS	     2		 // threads that read and sync, besides the caller of threads_run()
 #define MOST_SYNCS   64		 // if more fsyncs are queued, the reader does the oldest before it reads on
 #define INTAKE_BYTES (320 << 10) // small enough to stay in the CPU's cache
 #define OPEN_FILES   65536	 // most inodes kept open; inode_open_limit() and fid_add() adjust this limit

@@ -90,7 +90,7 @@ static void send_now(struct mirror *fs, const struct iovec *parts, int count, si
 		queue_rest(fs, parts, count, (size_t)sent, total);
 }
 
-// `hurry`: an operation waits for the peer's answer.
+// `hurry`: an operation, a checkpoint or a ping waits for the peer's answer.
 static void send_or_queue(struct mirror *fs, const struct iovec *parts, int count, bool hurry)
 {
 	size_t total = 0;
@@ -225,7 +225,7 @@ static void bind_one(struct mirror *fs, struct inode *inode)
 	send_frame(fs, &frame, NULL, &name, 1, wire_hash(fs->stream_id, inode->name, frame.size));
 }
 
-// Any user can nest folders without limit, so this does not recurse.
+// Any user can nest directories without limit, so this does not recurse.
 void stream_bind(struct mirror *fs, struct inode *inode)
 {
 	struct inode *first = NULL;

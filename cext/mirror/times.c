@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Sends modification times. A write at the peer sets the time by the peer's clock. The primary's time follows when the
-// file is synced, and once a second; sending it with every write would cost each node one more system call per write.
+// file is synced or the kernel forgets it, at a checkpoint, in mirror_await_acks(), and once a second. Sending it with
+// every write would cost each node one more system call per write.
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include "datapath.h"

@@ -137,7 +137,7 @@ void mirror_tls_close(struct mirror_tls *tls)
 }
 
 // Encrypts as much of `data` as there is room for; returns the number of bytes or -errno. It must not encrypt more than
-// the buffer holds: if one encrypted record is not sent, the peer cannot decrypt any later record.
+// the buffer holds: if one TLS record is not sent, the peer cannot decrypt any later record.
 static ssize_t encrypt(struct mirror_tls *tls, const char *data, size_t size)
 {
 	size_t done = 0;

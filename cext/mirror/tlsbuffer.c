@@ -6,7 +6,7 @@
 #include "../bulk.h"
 #include "tlsbuffer.h"
 
-#define OVERHEAD 256 // bytes; more than a record needs beside its data
+#define OVERHEAD 256 // bytes; more than a TLS record needs beside its data
 // Bytes: room for one frame of a large write.
 #define ROOM (9 * (RECORD_DATA + OVERHEAD))
 

@@ -9,7 +9,8 @@
 #include <string.h>
 #include "datapath.h"
 
-static uint64_t count_unknown_names(struct mirror *fs)
+// Also counts excluded inodes, and those that have no name on the disk either.
+static uint64_t count_without_known_name(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	HOLD_LOCK(&fs->inodes_lock);
@@ -31,7 +32,7 @@ static int gather(struct mirror *fs, struct mirror_handle *out, uint64_t room)
 
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 {
-	uint64_t all = count_unknown_names(fs);
+	uint64_t all = count_without_known_name(fs);
 	AUTO_FREE struct mirror_handle *handles = calloc(all + 1, sizeof(*handles));
 	int count, found = 0;
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // The format of the replication stream: frames from the primary, acknowledgements from the secondary. Little-endian.
 //
-// A frame names an inode by its `fid`, a number that the primary chose. Fid 1 is the replicated directory. The
-// secondary learns any other fid from the frame that creates the inode, or from BIND (directory and name). It remembers
-// fids for one stream.
+// A frame names an inode by its `fid`, a number that the primary chose. Fid 1 is the replicated directory, or the
+// common root of several (../parts.h). The secondary learns any other fid from the frame that creates the inode, or
+// from BIND (directory and name). It remembers fids for one stream.
 #ifndef FARM_MIRROR_WIRE_H
 #define FARM_MIRROR_WIRE_H
 
@@ -103,8 +103,8 @@ struct ack {
 	uint64_t sum;
 };
 
-// A frame's sum is the hash of its header, in which `sum` holds the hash of the payload.
 uint64_t wire_hash(uint64_t stream_id, const void *data, size_t size);
+// A frame's sum is the hash of its header, in which `sum` holds the hash of the payload.
 uint64_t wire_frame_sum(uint64_t stream_id, const struct frame *frame, uint64_t payload_hash);
 uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack);
 

@@ -11,6 +11,8 @@ change back until the event that reports it is durable (`cext/mirror/dirty.c`).
 - *Fine* events say exactly what changes while the peer is away. They stay in memory until `cool` writes them to the
   journal, where they replace the coarse marks of the hot extents.
 - Differences leave the log when both disks have them: by `checkpointed`, or by `forget_sent` in a resync.
+  A *checkpoint* syncs both disks while the peer is attached. A resync works in *rounds*: each sends what the log names
+  when the round begins.
 - If the log has too many extents (`Bounds`), it replaces them by one line that says "everything". The next resync then
   compares all of both copies.
 """
@@ -251,8 +253,8 @@ class ActivityLog:
         An extent that was hot when the peer was lost keeps its coarse mark until a resync has compared it.
 
         Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent again
-        afterwards. While the peer is attached this method does nothing. A change may then be only in the two page
-        caches, so its mark must stay until `checkpointed`.
+        afterwards. Or call it after the mount's last change. While the peer is attached this method does nothing.
+        A change may then be only in the two page caches, so its mark must stay until `checkpointed`.
         """
         if self._paired:
             return
@@ -402,5 +404,6 @@ class ActivityLog:
         self._lines.clear()
 
     def _write(self, line: Line) -> None:
+        """Only queue the line: `write_to` brings it to the journal."""
         self._lines.append(line)
         self._written.apply((line,))

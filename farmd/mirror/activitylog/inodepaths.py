@@ -3,6 +3,8 @@
 
 The kernel knows the path of every directory. For a file, the log has the name under which it was last seen, and the
 kernel may know another one. A path is used only if the wanted inode is really there.
+
+In this file a `folder` is any directory of the replicated tree, not the mirror's folder with its record.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ class FoundInode:
 
 
 class InodePaths:
-    """Finds paths. Use an object for one round only, since it remembers the paths of directories."""
+    """Finds paths. An object remembers the paths of directories, so use it for one round of a resync at most."""
 
     def __init__(self, root: int, last_seen: dict[bytes, Place]) -> None:
         self._root, self._last_seen = root, last_seen

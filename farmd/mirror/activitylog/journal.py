@@ -52,7 +52,7 @@ _MOST_BAD_BLOCKS = 8
 
 
 class JournalDamaged(Exception):
-    """The journal is missing or unreadable, so everything must be compared. The text says why."""
+    """The journal is missing or its contents are invalid, so everything must be compared. The text says why."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ class JournalFile:
     """One node's journal. Call `read` first (unless the file is new), then `begin`, then `append`. One writer only."""
 
     def __init__(self, path: Path, mirror: bytes) -> None:
-        """Open the file, or make it. Raises OSError."""
+        """Open the file, or make it. `mirror` is the mirror's identity, which each block carries. Raises OSError."""
         self._mirror = mirror
         self._position = BlockPosition(0, 0, 0)
         self.is_new = not path.exists()
@@ -36,7 +36,7 @@ class JournalFile:
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC)
 
     def read(self) -> Bitmap:
-        """The bitmap that an earlier run has left. Raises JournalDamaged."""
+        """The bitmap that an earlier run has left. Raises JournalDamaged or OSError."""
         bitmap, self._position = journal.read(self._mirror, [partial(self._blocks, half) for half in (0, 1)])
         return bitmap
 

@@ -5,6 +5,9 @@ The first thread writes the data path's events to the journal and confirms them.
 thread keeps the number of hot extents low, by a checkpoint of both nodes, or by `ActivityLog.cool` while the peer is
 away. One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for
 the first thread.
+
+A *checkpoint* syncs both disks. Before the log forgets what was synced, both nodes raise their *tally*, a number in
+their records: see `farmd.mirror.protocol.tally`.
 """
 
 from __future__ import annotations
@@ -26,12 +29,12 @@ from farmd.mirror.activitylog.journalfile import open_for_writing
 from farmd.mirror.datapath.filesystem import SEE_LOG, DataEvent, EventKind, MirrorFileSystem, MountState
 
 CHECKPOINT_S = 30.0
-"""Time between checkpoints while the peer is attached.
+"""Time between checkpoints while the peer is attached. It is shorter after an attach, or with many hot extents.
 
 After a crash, a resync compares all extents that changed since the last checkpoint.
 """
 COOL_S = 5.0
-"""Time between two calls of `ActivityLog.cool` while the peer is away."""
+"""Time between two calls of `ActivityLog.cool` while the peer is away. It is shorter with many hot extents."""
 _WAIT_S = 60.0
 """How long a caller waits for a moment between two changes."""
 _TALLY_POLL_S = 0.002
@@ -52,7 +55,7 @@ class LogKeeper:
         *,
         has_unsynced_data: bool = False,
     ) -> None:
-        """Read the journal and start the threads. A damaged journal means that everything may differ.
+        """Read the journal and start the threads. A missing or damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `has_unsynced_data`: the journal says "everything" only because of `ActivityLog.mark_unsynced_data`.
@@ -140,7 +143,7 @@ class LogKeeper:
             self._log.write_to(self._file)
 
     def take(self) -> Batch:
-        """Take the batch for a round (`ActivityLog.take`), at a moment between two changes. Raises KernelError."""
+        """Take the batch for a round of a resync (`ActivityLog.take`), between two changes. Raises KernelError."""
         found: list[Batch] = []
 
         def take() -> None:

@@ -45,7 +45,7 @@ class Keys:
         Only farmd calls this. In an agent the import of `cryptography` would cost 50 ms at each start, and 11 MB.
         """
         for path in (self.folder / name for name in (CERTIFICATE, KEY, AUTHORITY)):
-            if cause := _unreadable(path):
+            if cause := _why_unusable(path):
                 step = f"The folder must be node-{node} of `farmctl mirror keygen`, with {', '.join(_FILES)} in it"
                 raise BadRequest(str(path), cause, step)
         try:
@@ -113,7 +113,7 @@ def _server(folder: Path, _versions: object) -> ssl.SSLContext:
     return mutual(folder / CERTIFICATE, folder / KEY, folder / AUTHORITY, is_server=True)
 
 
-def _unreadable(path: Path) -> str:
+def _why_unusable(path: Path) -> str:
     """Why this file cannot be read, or is not PEM; empty if it is usable."""
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import load_pem_private_key

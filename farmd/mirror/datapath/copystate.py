@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the files in a mirror's folder say about this node's copy. The agent writes them, and a removal reads them."""
+"""What the files in a mirror's folder say about this node's copy. They can be read while no agent runs."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ VERIFY_FINDING = "verified"
 """This flag is set if the last verify found differences between the copies, or could not compare all files.
 
 Despite the file's name, the flag is clear after a verify that found the copies equal. `FlagFile.detail` holds the
-counts as JSON (`farmd.mirror.node.lastverify`).
+counts as JSON (`farmd.mirror.node.lastverify`). A repair or a resync that has compared everything clears it, too.
 """
 _HALF_SYNCED = "this copy is half-synced, so its files may be a mixture of old and new ones"
 

@@ -57,8 +57,8 @@ _COVERED_IN = "covered-in"
 BYPASSED = "bypassed"
 """This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
 
-The flag is set if `inuse.users` finds a backing directory in use, or if a directory cannot be covered at boot.
-`FlagFile.detail` holds the directory's path, if that is known.
+The flag is set if `inuse.users` finds a backing directory in use, or if `farmctl mirror cover`, which runs at boot,
+cannot cover a directory. `FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
 """
 

@@ -31,7 +31,7 @@ UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
 
 `farm-cover.service` makes the file at boot. So does an agent that ends outside a shutdown while its mirror is still
-wanted; a killed agent cannot. The next agent checks the covers, and removes the file.
+wanted (`mirrorfile.WANTED`); a killed agent cannot. The next agent checks the covers, and removes the file.
 """
 
 

@@ -249,7 +249,7 @@ class MirrorFileSystem:
         self._check(self._lib.mirror_checkpoint(self._fs), "the checkpoint", "It needs a peer and a disk that syncs.")
 
     def confirm(self, number: int) -> None:
-        """The events up to `number` are durable in the log: let the changes begin that waited for this."""
+        """The events up to `number` are durable in the activity log: let the changes begin that waited for this."""
         self._lib.mirror_confirm(self._fs, number)
 
     def report_again(self) -> None:

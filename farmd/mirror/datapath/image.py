@@ -189,6 +189,7 @@ class Image:
 def open_image(folder: Path, flags: int) -> int:
     """Open the image in `folder`. Raises OSError, and KernelError unless it is a regular file that only root can write.
 
+    `folder` is a path to the replicated directory, not the mirror's folder.
     Before the first promotion the directory's owner can put anything there, even an ext4 with a set-user-ID shell.
     """
     try:

@@ -180,7 +180,7 @@ def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) ->
     """
     count = len(list(takewhile(above, reversed(layers(source)))))
     with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
-        fd = own.submit(_open_below, source, count).result()
+        fd = own.submit(_copy_hidden_mount, source, count).result()
     with scoped(fd):
         _attach(fd, directory)
 
@@ -196,7 +196,7 @@ def _attach(fd: int, directory: Path) -> None:
         raise
 
 
-def _open_below(source: Path, count: int) -> int:
+def _copy_hidden_mount(source: Path, count: int) -> int:
     """In a new mount namespace for this thread, unmount `count` mounts at `source`, and copy the mount below them."""
     libc.call("unshare", _CLONE_NEWNS)
     _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)

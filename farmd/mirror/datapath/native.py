@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls small functions of `cext/mirror`: they match exclusions, hash blocks, make holes in files, pause streams."""
+"""Calls small functions of `cext/mirror`, for example to match exclusions, hash blocks, or pause streams."""
 
 from __future__ import annotations
 

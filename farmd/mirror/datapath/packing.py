@@ -33,7 +33,7 @@ from farmd.mirror.datapath.kernelmounts import without_links
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""
-_LOST = "lost+found"
+_FSCK_FOLDER = "lost+found"
 _CLOEXEC, _SET_STRING, _CREATE = 1, 1, 6
 """FSOPEN_CLOEXEC and FSMOUNT_CLOEXEC, FSCONFIG_SET_STRING, FSCONFIG_CMD_CREATE."""
 _SPARE = 1.05
@@ -107,7 +107,8 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
         raise FarmError("mkfs.ext4", "it is not installed", "apt-get install e2fsprogs")
     _run("mkfs.ext4", *options, through_for_others(file))
     with _opened(file) as inside:
-        (inside / _LOST).rmdir()  # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
+        # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
+        (inside / _FSCK_FOLDER).rmdir()
         _check_room(backing, inside)
         with without_links(backing) as source:
             _copy(source, inside)
@@ -133,7 +134,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
 
 def _is_fsck_folder(path: Path) -> bool:
     """Whether `path` is a lost+found of root, and not something that another user has named so."""
-    return path.name == _LOST and path.lstat().st_uid == 0
+    return path.name == _FSCK_FOLDER and path.lstat().st_uid == 0
 
 
 def _check_room(source: Path, target: Path) -> None:

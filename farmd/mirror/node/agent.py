@@ -57,6 +57,7 @@ from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
 _RETRY_S = 1.0
+"""Seconds between two checks of `_watch_directories`."""
 _LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
 _log = logging.getLogger(__name__)
 
@@ -103,9 +104,9 @@ class Agent:
         lost = do.MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
-        self._children = SpareChild(root, files.lock, files.receiver_folder)
-        self.primary = PrimarySide(config, folder, files, self._children.take, self.post, self.peer, self.journal)
-        self.secondary = SecondarySide(config, files, self._children.take, self.peer, self.journal, self.snapshot)
+        self._spare = SpareChild(root, files.lock, files.receiver_folder)
+        self.primary = PrimarySide(config, folder, files, self._spare.take, self.post, self.peer, self.journal)
+        self.secondary = SecondarySide(config, files, self._spare.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
         self.resync.last_verify.on_dispute = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
@@ -127,7 +128,7 @@ class Agent:
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
         self.snapshot.remove_leftovers()
-        self._children.prepare()
+        self._spare.prepare()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
         self._tasks.start(self._watch_directories())
@@ -142,7 +143,7 @@ class Agent:
             await self.secondary.stop()
             self._tasks.cancel()
             self._connection_tasks.cancel()
-            await self._children.end()
+            await self._spare.end()
             self.files.record.close()
             covers.close_copies(self.folder)
         stopped = Refused("the order", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes")
@@ -302,7 +303,7 @@ class Agent:
                         self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
     async def _sync_received(self) -> None:
-        """Sync what this node received before its promotion. Until then the journal says "everything"."""
+        """Sync what this node received before its promotion. Until then the journal says "compare everything"."""
         try:
             await asyncio.to_thread(self.journal.sync)
         except OSError:
@@ -353,7 +354,7 @@ class Agent:
     async def _mark_everything(self) -> None:
         try:
             await self.primary.mark_everything()
-        except FarmError as error:  # An OSError is not caught: the caller must stop, as the log may be wrong.
+        except FarmError as error:  # An OSError is not caught: the caller must stop, as the journal may be wrong.
             self.post(on.LocalFailure(str(error)))
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECEIVER_FOLDER)
@@ -392,7 +393,7 @@ class Agent:
             answer.set_result(None)
 
     def publish_event(self, command: do.PublishEvent) -> None:
-        """Write an event into the log, and give it to farmd."""
+        """Write an event into the system's log, and give it to farmd."""
         data = {name: str(value) for name, value in command.data.items()}
         event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
         self.events.append(event)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers farmd's calls to a mirror's agent: its status, and the orders of `farmctl mirror`."""
+"""Answers the calls to a mirror's agent: for its status, and with orders of `farmctl mirror` or for a module."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class AgentCalls:
         """Answer `status` or `is-replaced`, or carry out an `order` (`verb`, `body`).
 
         On a secondary, `pause` pauses the stream for `ms` milliseconds, and `written` tells where the stream has
-        changed the files. Raises FarmError.
+        changed the files. Only `trial`, the test start of an application, makes these two calls. Raises FarmError.
         """
         if what == "status":
             return {"data": await agent_status(self._agent) | self._packing_status()}
@@ -229,7 +229,7 @@ class AgentCalls:
                 return Promote(Accept[word])
             case "demote" | "swap" | "stop":
                 # `force` means two things: do not wait for programs, and go on although the disk hangs.
-                # With `lossless`, which farmd's own orders set, it means only the first.
+                # With `lossless`, which a module's swap and demote set, and `_hand_over`, it means only the first.
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":

@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 class ChildProcess:
     """One child process. `do` gives it an order, and `on_event` gets its events.
 
-    If the child ends before the agent calls `end`, the last event is {"type": "gone"}.
+    If the child ends before the agent calls `end` or `abandon`, the last event is {"type": "gone"}.
     """
 
     def __init__(self, process: subprocess.Popen[bytes], line: Line) -> None:
@@ -46,7 +46,7 @@ class ChildProcess:
         """The agent has frozen changes. Threads then sleep on a lock until the thaw, and that is not a deadlock."""
         self._reader = asyncio.create_task(self._read())
         self._reaped = asyncio.Event()
-        self._waker = asyncio.create_task(self._keep_running())
+        self._watchdog = asyncio.create_task(self._keep_running())
         ending = os.pidfd_open(process.pid)
         asyncio.get_running_loop().add_reader(ending, self._reap, ending)
 
@@ -118,7 +118,7 @@ class ChildProcess:
         """Reap the child. Its pidfd `ending` becomes readable only when every process in its PID namespace is gone."""
         asyncio.get_running_loop().remove_reader(ending)
         os.close(ending)
-        self._waker.cancel()
+        self._watchdog.cancel()
         self._process.wait()
         self._reaped.set()
 

@@ -6,7 +6,7 @@ The last round has to run while nothing changes. Then the clone has the director
 are at that moment. It does not keep the times of folders, and each name of a hard-linked file is a file of its own.
 
 Users may put a symlink in the place of any name meanwhile, so the source is opened only through `beneath`. The clone is
-written by path, and its folders belong to users. So it must lie in a `private_folder`.
+written by path, and its folders belong to users. So it must lie in a `links.private_folder`.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class ImageClone(DirectoryClone):
     def __init__(self, source: Path, place: Path) -> None:
         super().__init__(source, place)
         self.written: set[int] = set()
-        """The caller adds the pieces that have changed since the previous round began."""
+        """The caller adds the *pieces* (ranges of `PIECE_BYTES`) that have changed since the previous round began."""
 
     def copy_changes(self) -> None:
         """One round. Raises OSError."""

@@ -65,7 +65,7 @@ class Comparisons:
         self._ordered: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
-        """A repair of the peer's copy has begun and is not complete. Stays true if it fails."""
+        """A repair of the peer's copy has begun and is not complete. If it fails, true until the next verify."""
 
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
         """Start a comparison. A verify begins when the core has allowed it.
@@ -155,7 +155,7 @@ class Comparisons:
             raise
         for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
             paths = [one.path for one in found if one.kind is kind]
-            counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # the engine may report a name twice
+            counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # a name may be reported twice
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
@@ -175,6 +175,7 @@ class Comparisons:
     def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
         self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
         if differences or not_compared:
+            # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
             # The memo may list a damaged file as equal. If it stayed: 1. A comparison of everything skips that file.
             # 2. At its end it clears `last_verify`, so the status no longer shows the difference.
             self._resync.delete_memos()

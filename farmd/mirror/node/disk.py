@@ -26,7 +26,8 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 RECEIVER_FOLDER = "receiver"
 """The folder for what the receiving process writes besides the copy: the checksum engine's memos, and two files.
 
-The files are `untrusted` and `before` (see `copystate`). A hostile receiver can put anything there.
+A *memo* lets a comparison skip files that were equal last time and have not changed since (`cext/checksum/memo.h`).
+The two files are `untrusted` and `before` (see `copystate`). A hostile receiver can put anything there.
 So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
 _NO_ROOM_BYTES = 64 << 20
@@ -114,7 +115,7 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
 
     A remount makes the file system writable, and the one mount that it names; other mounts stay read-only.
     At each start the agent clones the administrator's mount, with its flag "read-only". Some of these clones
-    have no path (`compose`), so nobody can remount them: only a restart of the agent replaces them.
+    have no path (`filesystem.compose`), so nobody can remount them: only a restart of the agent replaces them.
     """
     real = next((each for each in reversed(table.way_to(path)) if each.mount.device == own.mount.device), own)
     is_hidden = real.path == path  # A remount there would reach only the cover.

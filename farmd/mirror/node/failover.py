@@ -6,8 +6,9 @@ has a random tag. So if both nodes have the same generation, and each finds it a
 register, even if their `arbiter` settings differ.
 
 All this travels in the message `register`, which also says whether the sender's file system takes no changes
-(`_UNWRITABLE`). A node sends it when it connects, and then every two seconds (`AddressWatch`). If its field `asks`
-has a number, the peer reads the register at once, and replies with that number in `answers`.
+(`_UNWRITABLE`). A node sends it when it connects, when its fault with the arbiter changes, and every two seconds
+(`AddressWatch`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
+in `answers`.
 
 A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse an order.
 """

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a mirror's child process does on the primary: mounts the directory and brings its changes to the peer.
 
+The *stream* is the connection that carries those changes. To *attach* it is to hand it to the data path.
 Orders that need a connection to the peer (`attach`, `resync`) carry its socket.
 """
 

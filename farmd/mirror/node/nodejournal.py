@@ -115,7 +115,10 @@ class NodeJournal:
                 raise
 
     def distrust(self) -> None:
-        """Flag the copy as untrusted: its disk failed a read or write. The checksum engine's memos are deleted."""
+        """Flag the copy as untrusted: its disk failed a read or write.
+
+        Also delete the checksum engine's *memos*, which would let the next comparison skip files that seem unchanged.
+        """
         self._has_failed = self._has_failed_anew = True
         self._untrusted.set()
         for memo in self._untrusted.path.parent.glob("checksum*"):

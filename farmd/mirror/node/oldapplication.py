@@ -27,7 +27,7 @@ class OldApplication:
         """True from this agent's start and from each promotion, until farmd says that the application has ended."""
         self._peer = peer
         self._said_in_session: int | None = None
-        """The session in which the peer has said that its old application may still run."""
+        """The number of the control connection over which the peer has said that its old application may still run."""
         peer.handlers[_OLD_APPLICATION] = self._hear
 
     @property

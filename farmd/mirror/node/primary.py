@@ -36,7 +36,7 @@ from farmd.mirror.protocol.events import (
 )
 
 _ENDED_HERE = "detached"
-"""The data path gives this reason when this node itself has ended the stream."""
+"""The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""
 _LOOK_S = 1.0
 IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
@@ -99,7 +99,7 @@ class PrimarySide:
         """Mount the directory for applications. Raises FarmError."""
         child = await self._take_child()
         child.on_event = lambda event: self._on_event(child, event)
-        # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's last round.
+        # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's freeze.
         child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
         settings = {
             "backing": through(self._root),

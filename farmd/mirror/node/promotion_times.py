@@ -22,7 +22,10 @@ PARTS: dict[type, str] = {
 
 
 class PromotionTimes:
-    """Times of the last promotion in milliseconds, from the order until the directory is mounted."""
+    """Times of the last promotion in milliseconds, from the order until the directory is mounted.
+
+    A promotion by the peer's handover is not timed: the agent gets no order for it.
+    """
 
     def __init__(self) -> None:
         self._began: float | None = None

@@ -3,10 +3,11 @@
 
 Orders:
 
-- `confine`: the process enters its cage (`datapath.confine`). It then sees little but the copy, its own folder, the
-  keys, Python and the libraries. The order may carry a pipe, which becomes the process's standard output and error.
-- `names`: paths that the next pass compares.
-- `pass`: be one end of a pass of the checksum engine. `pace-pass` limits how fast it reads.
+- `confine`: the process enters its cage (`datapath.confine`). It then sees little but the copy,
+  `disk.RECEIVER_FOLDER`, the keys, Python and the libraries. The order may carry a pipe, which becomes the process's
+  standard output and error.
+- `names`: paths that the next *pass* compares. A pass is one run of the checksum engine over both copies.
+- `pass`: be the target's end of a pass. `pace-pass` limits how fast it reads.
 - `receive-resync`: receive a resync from the primary's log. The order carries a file with what this node's own log
   names, because a confined process cannot read the journal.
 - `receive`: apply the stream of changes. `pause` pauses the stream for some milliseconds. `written` answers
@@ -147,7 +148,7 @@ class Receiving:
                 secured(connection.dup(), _keys(order), order["peer"], server=True) as secure,
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
-                on_first_change = partial(_empty, order.get("before", ""))
+                on_first_change = partial(_empty_before_file, order.get("before", ""))
                 LogResyncTarget(order["root"], link, on_first_change, tuple(order["excluded"])).run(differences)
             return passed
         except (FarmError, OSError) as error:
@@ -179,7 +180,7 @@ def _confine(order: Message, fds: list[int]) -> None:
     confine(order["root"], order["receiver_folder"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
 
 
-def _empty(path: str) -> None:
+def _empty_before_file(path: str) -> None:
     """Empty the file `CopySnapshot.before`, if it is there. Durable on return."""
     with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
         os.fsync(fd)

@@ -170,7 +170,7 @@ class Resync:
             self._target_progress = PassProgress.read(message["progress"])
 
     def delete_memos(self) -> None:
-        """Delete the checksum engine's memos, so that the next pass reads every file."""
+        """Delete the checksum engine's memos (its notes of equal files), so that the next pass reads every file."""
         for path in self._receiver_folder.glob("checksum*"):
             path.unlink()
 
@@ -239,7 +239,7 @@ class Resync:
             for _ in range(_MOST_PASSES):
                 settled_ns = time.time_ns()
                 async with changes_frozen(primary):
-                    pass  # The freeze only waits for writes that began before `settled_ns`: see `memo.h`.
+                    pass  # Only wait for the writes that began before `settled_ns`: see `cext/checksum/memo.h`.
                 began = time.monotonic()
                 await self._copying_pass(work, self._rate, settled_ns)
                 if time.monotonic() - began < _QUICK_S:
@@ -338,9 +338,9 @@ class Resync:
                 self._checksum_pass = self._target_progress = None
             done, _ = await asyncio.wait([answered], timeout=ANSWER_S)
             if not done:
-                raise _said_by_peer(f"it did not answer within {ANSWER_S:g} s")
+                raise _peer_error(f"it did not answer within {ANSWER_S:g} s")
             if "error" in (answer := answered.result()):
-                raise _said_by_peer(answer["error"])
+                raise _peer_error(answer["error"])
         found = self._found.pop(token, [])
         if answer["more"] and mode is PassMode.VERIFY:
             raise TooManyFindings(found)
@@ -363,7 +363,7 @@ class Resync:
             await asyncio.wait([answered], timeout=2)
             answer = answered.result() if answered.done() else {}
             if "error" in answer and not answer.get("failed_on_source"):
-                raise _said_by_peer(answer["error"]) from error
+                raise _peer_error(answer["error"]) from error
             raise
         finally:
             self._answers.pop(token).cancel()
@@ -374,7 +374,7 @@ def disk_errors(found: list[Difference]) -> list[bytes]:
     return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error in DISK_ERRORS})
 
 
-def _said_by_peer(cause: str) -> PeerError:
+def _peer_error(cause: str) -> PeerError:
     return PeerError("the peer", cause, "See `farmctl mirror status` there")
 
 

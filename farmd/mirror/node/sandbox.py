@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sandbox in which a trial starts a database on a clone. The server's own files are read-only in it.
+"""The sandbox in which a *trial* starts a module's application, as a test, on a clone of the secondary's copy.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
 clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
@@ -87,7 +87,7 @@ def _set_up_mounts_and_loopback(sandbox: Sandbox) -> Path:
     libc.call("mount_setattr", _AT_FDCWD, b"/", _AT_RECURSIVE, mount_attr, 32)
     for folder in map(Path, _EMPTY):
         if folder.is_dir() and not folder.is_symlink():
-            _empty(folder)
+            _cover_with_tmpfs(folder)
     mounted = [_mount(clone, path) for path, clone in clones.items()]
     with socket.socket() as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", _IFF_UP))
@@ -118,7 +118,7 @@ def _open(path: str, device: int, inode: int) -> int:
     return fd
 
 
-def _empty(folder: Path) -> None:
+def _cover_with_tmpfs(folder: Path) -> None:
     """Hide what is in `folder`. Its subfolders are made again, empty: programs expect folders such as /run/mysqld."""
     inside = [(path.name, path.stat()) for path in folder.iterdir() if path.is_dir() and not path.is_symlink()]
     libc.call("mount", b"farmd-trial", os.fsencode(folder), b"tmpfs", 0, b"mode=1777")

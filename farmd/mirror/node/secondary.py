@@ -52,7 +52,8 @@ _log = logging.getLogger(__name__)
 _MOST_WAITING = 16
 """At most this many tokens wait for their connection, and this many connections wait for their token."""
 _MEMO_SCOPE = secrets.randbits(63)
-"""Lets all children of this agent use one memo, although each has a new bind mount. See `cext/checksum/api.h`."""
+"""Lets all children of this agent use one *memo*, although each has a new bind mount. See `cext/checksum/api.h`.
+A memo lets a comparison skip the files that were equal last time and have not changed since."""
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 
@@ -88,7 +89,7 @@ class SecondarySide:
         self._replaced: ChildProcess | None = None
         """The child of a stream that the primary is about to replace. The end of that stream is expected."""
         self._child_lock = asyncio.Lock()
-        self._turn = 0
+        self._writers_begun = 0
         """Counts the streams, resyncs and passes that have begun to change the copy."""
         self._outcomes: dict[int, asyncio.Future[Message]] = {}
         """The future result of each running pass or resync, by token."""
@@ -160,12 +161,12 @@ class SecondarySide:
         await self._stream_child().do("pause", ms=ms)
 
     async def written(self) -> Message:
-        """The pieces that the stream has written since the last call, under the key `pieces`. Raises like `pause`.
+        """Under `pieces`: the 64 KiB ranges that the stream has written since the last call. Raises like `pause`.
 
         The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
-        copy has changes that the pieces do not name.
+        copy may have changes that the pieces do not name.
         """
-        turn = self._turn
+        turn = self._writers_begun
         return {"pieces": (await self._stream_child().do("written"))["pieces"], "turn": turn}
 
     def _stream_child(self) -> ChildProcess:
@@ -233,7 +234,7 @@ class SecondarySide:
 
         `changes`: the child will change the copy. Raises FarmError.
         """
-        self._turn += changes
+        self._writers_begun += changes
         async with self._child_lock:
             if self._child is None:
                 child = await self._take_child()

@@ -3,11 +3,11 @@
 
 If the primary is lost during the resync, `promote --accept stale` restores the copy from its snapshot. The snapshot
 of `/srv/data` lies beside it, in `/srv/.data.farmd-snapshot`, until the resync ends. When the snapshot is durable,
-the agent writes the matching record to `FOLDER/snapshot`. A snapshot needs a file system whose files can share blocks
-(XFS, Btrfs), and a directory that is not itself a mount point.
+the agent writes the matching record to `FOLDER/snapshot`, where FOLDER is the mirror's folder. A snapshot needs a
+file system whose files can share blocks (XFS, Btrfs), and a directory that is not itself a mount point.
 
 Another user may own `/srv`, and replace any name in it. So the agent works only in a `private_folder`. The files lie
-one level down, in `files`, because that folder gets the owner and mode of the directory.
+one level down, in `farmd-files`, because their top folder gets the owner and mode of the replicated directory.
 
 Root can change or remove the snapshot like any folder. The agent keeps its fingerprint in `FOLDER/snapshot.sum`, and
 restores only a snapshot that still has this fingerprint.
@@ -50,7 +50,7 @@ _FILES = "farmd-files"
 _WAIT_S = 2.0
 """Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, the primary tries
 the resync again meanwhile."""
-_REST = 20
+_CHECK_PAUSE_FACTOR = 20
 """Limits the cost of `look`: after a check, `look` starts no other for this many times the check's duration."""
 
 
@@ -62,10 +62,10 @@ class CopySnapshot:
         self._path = folder / SNAPSHOT
         self.before = folder / BEFORE
         """The file with the record from before a resync. The receiver empties it before it changes the copy."""
-        self._fingerprint = folder / "snapshot.sum"
+        self._fingerprint_file = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
-        """A resync could not begin, because the snapshot of this generation was still being made."""
+        """The generation whose snapshot `make` has begun, until a call of `make` lets the resync begin."""
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""
@@ -140,9 +140,9 @@ class CopySnapshot:
             await asyncio.wait({self._begin(self._check)})
 
     def make_room(self) -> None:
-        """A resync has found the disk full. Remove the snapshot: it keeps the replaced blocks from being freed."""
+        """Receiving has failed on a full disk. Remove the snapshot: it keeps the replaced blocks from being freed."""
         if self._path.exists():
-            self._begin(self._give_up)
+            self._begin(self._remove_for_room)
 
     async def restore(self) -> MirrorRecord | None:
         """Restore the copy from its snapshot. Returns the snapshot's record, or None. Raises FarmError."""
@@ -192,7 +192,7 @@ class CopySnapshot:
                         return
                     share_tree(stack.enter_context(without_links(backing(self._folder, each))), files)
                     made.append(files)
-                replace_file(self._fingerprint, _fingerprint(made))
+                replace_file(self._fingerprint_file, _fingerprint(made))
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
             self._remove()
@@ -202,11 +202,11 @@ class CopySnapshot:
         began = time.monotonic()
         try:
             with nullcontext(opened) if opened else self._opened() as sources:
-                is_same = _fingerprint(sources) == self._fingerprint.read_bytes()
+                is_same = _fingerprint(sources) == self._fingerprint_file.read_bytes()
             damage = "" if is_same else "was changed by somebody"
         except OSError as error:
             damage = f"cannot be read ({error.strerror})"
-        self._next_look_s = began + (1 + _REST) * (time.monotonic() - began)
+        self._next_look_s = began + (1 + _CHECK_PAUSE_FACTOR) * (time.monotonic() - began)
         if self._path.exists():  # else it was removed on purpose meanwhile
             # What is left of a damaged snapshot stays until the resync ends: people may want to rescue files from it.
             self._is_damaged = bool(damage)
@@ -216,7 +216,7 @@ class CopySnapshot:
     def _shown(self) -> str:
         return ", ".join(map(str, self._places))
 
-    def _give_up(self) -> None:
+    def _remove_for_room(self) -> None:
         if self._path.exists():
             self._remove()
             self.lost = f"its snapshot in {self._shown} was removed to make room for the resync"
@@ -225,7 +225,7 @@ class CopySnapshot:
         with suppress(FileNotFoundError):
             self._path.unlink()
             sync_folder(self._folder)
-        self._fingerprint.unlink(missing_ok=True)
+        self._fingerprint_file.unlink(missing_ok=True)
         self._is_damaged, self.lost = False, ""
         for place in self._places:
             with suppress(OSError):

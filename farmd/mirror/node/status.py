@@ -24,8 +24,8 @@ from farmd.mirror.resync.checksum import PHASES, PassProgress
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2
 _TRIES_FOR_ROOM = 3
-"""The status reports a full target after this many failed resyncs. After the first failure the target removes its
-snapshot, which may make room."""
+"""The status reports a full target after this many resyncs in a row have failed on a full disk. After the first
+failure the target removes its snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_MAY_LACK_ANYTHING = (Cause.FIRST, Cause.FORCED)
 """Causes of a generation that need not build on the peer's copy, so the activity log may not name all differences.

@@ -27,7 +27,7 @@ class Throttle:
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
         self._before: Message = {}
         self._usual: dict[str, float | None] = {}
-        """The latencies of the last second before the resync; None for a kind of operation that did not occur in it."""
+        """The latencies of the last second before the work; None for a kind of operation that did not occur in it."""
         self._controller: Controller | None = None
 
     async def run(self) -> None:

@@ -2,7 +2,10 @@
 """`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's copy.
 
 An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
-then: beside the mirror, cut off from the network (`sandbox`), and on a clone that is thrown away.
+then: beside the mirror, cut off from the network (`sandbox`), and on a clone that is thrown away. That is a *trial*.
+
+The clone is made in *rounds*: each round copies what has changed since the previous one (`clone`). For the last round
+the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
 
     FOLDER/trial-wanted   what to do, written by farmd
     FOLDER/trial-running  that file, renamed while the trial runs. After a crash the next run only removes the clones
@@ -45,7 +48,7 @@ _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """At most this many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
 _PATIENT, _URGENT = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
-_PAUSE_S, _PAUSES = 0.8, 3
+_PAUSE_S, _MOST_PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
 _AGAIN = "Try again"
 _START_SANDBOX = (
@@ -117,19 +120,20 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> Place:
 
 
 class _WrittenPieces:
-    """Tells the clone of an image where the stream has written."""
+    """Tells the clone of an image which *pieces* (ranges of 64 KiB) the stream has written."""
 
     def __init__(self, line: Line, clone: DirectoryClone) -> None:
         self._line, self._clone = line, clone
-        self._turn: int | None = None
+        self._writers_begun: int | None = None
+        """The `turn` of the agent's last answer. It rises when a resync, a repair or a new stream begins."""
 
     async def fetch(self) -> None:
         """Get the written pieces from the agent for the clone. Call this before each round. Raises FarmError."""
         while isinstance(self._clone, ImageClone) and not self._clone.shares:
             told = (await self._line.ask("written"))["data"]
-            if self._turn not in (None, told["turn"]):
+            if self._writers_begun not in (None, told["turn"]):
                 raise Refused("this copy", "a resync has changed it while it was cloned", "Try again")
-            self._turn = told["turn"]
+            self._writers_begun = told["turn"]
             self._clone.written.update(told["pieces"])
             if len(told["pieces"]) < MOST_PIECES:
                 return
@@ -150,7 +154,7 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
             await pieces.fetch()
             if await _round(clones, _PATIENT) < _SHORT_S:
                 break
-        for _ in range(_PAUSES):
+        for _ in range(_MOST_PAUSES):
             began_s = time.monotonic()
             await line.ask("pause", ms=int(_PAUSE_S * 1000))
             await pieces.fetch()

@@ -8,6 +8,9 @@ repeats it unchanged. Any other node, as after a restart, only reads the registe
 A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node is neither primary
 nor being promoted when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
 A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_granted`).
+
+A node also drops its claim without an answer: when the peer's `Hello` shows that the claim is outdated or that the peer
+has taken over, when a resync of this copy ends, and when this copy is given up.
 """
 
 from __future__ import annotations
@@ -102,12 +105,12 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
     """
     claim = state.record.claim
     if claim is None:
-        _on_lost_register(state, now_ns, register)
+        _claim_if_register_is_lost(state, now_ns, register)
     elif register.generation != claim.expected and not _wants_register(state):
         on_answer(state, now_ns, claim, RegisterAnswer(register.generation == claim.new, register))
 
 
-def _on_lost_register(state: MirrorState, now_ns: int, register: Register) -> None:
+def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Register) -> None:
     """A register that is blank or names an older generation has lost its value, or belongs to a new arbiter.
 
     Such a register would deny every claim of both nodes, so the primary claims it. A primary with a peer first waits
@@ -236,7 +239,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     bases = {"bases": frozenset[Generation]()} if claim.forced else {}
     state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **bases)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
-    state.tally_goal = None  # The goal belongs to an earlier mount. The new mount numbers its DisksSynced from 1.
+    state.tally_goal = None  # It belongs to an earlier mount (see `tally`). A new mount counts DisksSynced from 1.
     state.earlier_hello, state.is_touched = None, False
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())

@@ -5,6 +5,8 @@ The agent carries out the commands one by one, in their order, and may crash bet
 on return" is on the disk before the next command begins. A command that names an event for its end
 (`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Every other command has taken
 effect before the next begins. Safety rests on that: StopReceiving must have ended before StartServing begins.
+
+A `session` is the number of a control connection to the peer. The agent skips a command whose session is not the last.
 """
 
 from __future__ import annotations
@@ -147,7 +149,7 @@ class Checkpoint:
 class MayForget:
     """Both nodes have raised their tally: the activity log may forget what the DisksSynced with this number covered.
 
-    This only starts the work, and no event follows.
+    For the *tally* see rule 10 in `core`. This only starts the work, and no event follows.
     """
 
     session: int
@@ -193,7 +195,7 @@ class MirrorEventType(StrEnum):
     CUT_OFF = "mirror.cut-off"
     """A resigning primary takes the directory away from programs that still use it."""
     NO_PRIMARY = "mirror.no-primary"
-    """This node's primary has resigned without a handover, or the connection to it has ended."""
+    """This node's primary has given up its role without a handover, or has been lost for `peer_timeout_s`."""
     SPLIT_BRAIN = "mirror.split-brain"
     PEER_REFUSED = "mirror.peer-refused"
     VERIFIED = "mirror.verified"
@@ -221,7 +223,7 @@ class PublishEvent:
 
 @dataclass(frozen=True, slots=True)
 class OrderDone:
-    """The administrator's order is carried out."""
+    """The order is carried out."""
 
     order: Order
 

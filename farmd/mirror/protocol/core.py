@@ -36,8 +36,8 @@ if the administrator promotes the right node.
    says `Done`. The target flushes, records that it is consistent, clears its activity log, and then answers.
 7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
    histories are shown, and the administrator gives up one copy.
-8. *Claims* are durable before they are sent. A primary, or a node that is being promoted, repeats an open claim
-   unchanged. Any other node only reads the register (see `claims`).
+8. *Claims* are durable before they are sent. A primary that is not resigning, or a node that is being promoted, repeats
+   an open claim unchanged. Any other node only reads the register (see `claims`).
 9. *Bases.* A generation is a *base* if this node's activity log names everything in which its copy differs from a copy
    of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a new
    generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary

@@ -118,7 +118,7 @@ class CopiesDisputed:
 
 @dataclass(frozen=True, slots=True)
 class LocalFailure:
-    """This node's disk, data path or mount has failed, so the node cannot go on in its role."""
+    """This node's disk, data path or mount, or a task of its agent, has failed. The node cannot go on in its role."""
 
     cause: str
 
@@ -143,7 +143,7 @@ class DiskHangs:
 
 @dataclass(frozen=True, slots=True)
 class CopyTouched:
-    """Programs may have written to the copy without the mirror: its cover was gone, or the flag BYPASSED is set."""
+    """Programs may have written to the copy without the mirror: its cover was gone, or `covers.BYPASSED` is set."""
 
     path: str
 
@@ -166,7 +166,7 @@ class DiskSpace:
 
 @dataclass(frozen=True, slots=True)
 class PeerSlow:
-    """The peer is alive, but applications have been waiting for its disk for a long time."""
+    """Changes wait for the peer: its disk is slow or full, or it is silent. The peer does not count as lost yet."""
 
     cause: str
 

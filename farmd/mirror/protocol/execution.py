@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Carries out the administrator's orders, or refuses them with cause and next step.
+"""Carries out the `orders`, or refuses them with cause and next step.
 
 An order that is refused at once changes nothing. A promotion or a swap can also be refused after it has begun.
 """
@@ -51,7 +51,7 @@ def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
 
 
 def on_hello(state: MirrorState) -> None:
-    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node was restored."""
+    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node's server was restored."""
     order = state.promotion
     if order is None or state.phase is not MirrorPhase.CLAIMING:
         return

@@ -80,7 +80,8 @@ class Relation(StrEnum):
     """The peer's copy is a later state of this node's copy. `handshake.compare` also says so if only this node's copy
     is not consistent, even if it has the newer generation."""
     DIVERGED = "diverged"
-    """Split brain: each copy has a generation that the other does not know, or a restored node has begun one."""
+    """Split brain: each copy has a generation that the other does not know, or a node has begun one after its whole
+    server was restored to an earlier state (rule 10 in `core`)."""
 
 
 def relation(mine: Generation, my_history: History, theirs: Generation, their_history: History) -> Relation:

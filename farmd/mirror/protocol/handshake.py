@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the `Hello`s of two nodes that have connected, and decides which copy, if any, may overwrite the other."""
+"""Compares the `Hello`s of two nodes that have connected, and decides which copy, if any, may overwrite the other.
+
+A node is *restored* if its whole server was set back to an earlier state, record included (rule 10 in `core`).
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,8 @@ from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generati
 from farmd.model.nodes import NodeId
 
 RESTORED_GAP = 2
-"""A node whose tally is at least this far behind is new or was restored. No crash causes such a gap: see `tally`."""
+"""A node whose tally is at least this far behind is new, or *restored*: its whole server was set back to an earlier
+state. No crash causes such a gap: see the module `tally`."""
 
 
 class Plan(StrEnum):
@@ -54,7 +55,7 @@ class Hello:
     """Programs may have changed the node's copy without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
-        """Whether the sender is new or was restored from a snapshot: its tally is far behind the tally in `other`."""
+        """Whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
         return self.tally is not None and other.tally is not None and self.tally + RESTORED_GAP <= other.tally
 
 
@@ -75,7 +76,10 @@ class TargetReady:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """From the primary: everything is sent, and I acknowledge nothing without you any more."""
+    """From the primary: everything is sent, and I acknowledge nothing without you any more.
+
+    A secondary in sync gets it, too: when the primary has begun a new generation, or has found the register lost.
+    """
 
     generation: Generation
     history: History

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node may be ordered to do, by the administrator or by the module around the mirror."""
+"""What a node may be ordered to do, by the administrator, by farmd for a module, or by the node's own agent."""
 
 from __future__ import annotations
 

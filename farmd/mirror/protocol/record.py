@@ -50,7 +50,8 @@ class MirrorRecord:
     """
     consistent: bool = False
     was_primary: bool = False
-    """The node became primary. Since then it has not resigned, and its copy was neither resynced nor given up."""
+    """The node became primary. Since then it has not resigned or handed over because its disk failed, and its copy
+    was neither resynced nor given up."""
     peer_stale: bool = False
     """The peer may lack writes that were acknowledged here."""
     claim: Claim | None = None
@@ -59,7 +60,8 @@ class MirrorRecord:
     """The generations from which a peer can be resynced by the activity log (rule 9 in `core`)."""
     history: History = ()
     tally: int = 0
-    """Rises before the activity log forgets changes. A restored node's tally is too low (rule 10 in `core`)."""
+    """Rises before the activity log forgets changes. A tally far below the peer's shows that this node is new, or that
+    its whole server was set back to an earlier state (rule 10 in `core`)."""
 
     @property
     def is_blank(self) -> bool:

@@ -5,9 +5,10 @@ The primary first stops serving applications. Then it makes its copy durable, an
 Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
-`stop` without `force`. An order from before the hang is not refused: it waits here until the disk answers. So does the
-`Stop` that a signal causes. With `force`, or when the hang has lasted for `hangingdisk.HANDOVER_PEER_TIMEOUTS` times
-`peer_timeout_s` (three minutes by default), the primary steps down instead.
+`stop` without `force`. Two kinds of orders get past that check: an order given before the agent noticed the hang, and
+the `Stop` that the agent gives itself on a signal. Such an order waits in `resign_order` until the disk answers. The
+primary steps down instead of waiting if an order has `force`, or once the hang has lasted for
+`node.hangingdisk.HANDOVER_PEER_TIMEOUTS` times `peer_timeout_s` (three minutes by default).
 
 Unlike a primary that resigns, a primary that *steps down* (`claims.step_down`) stops serving at once, and syncs no
 disk. The copies are then as after a crash.
@@ -87,6 +88,8 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 
     Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
     and cannot be promoted.
+
+    While the disk hangs, the order waits longer than `answer_ns`; with `force` the primary steps down at once.
     """
     if state.resign_order is not order:
         state.resign_order, state.resign_at_ns = order, now_ns + state.settings.answer_ns

@@ -183,7 +183,7 @@ class MirrorState:
     promotion: Promote | None = None
     """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
     resign_order: Demote | Stop | None = None
-    """The order that makes this primary resign, now or after a pending answer: see `resigning`."""
+    """The order that makes this primary resign, now or when peer, arbiter and disk have answered: see `resigning`."""
     resign_at_ns: int = FAR_NS
     """When a primary that was ordered to resign stops waiting for the answers of peer and arbiter.
     `next_wakeup_ns` leaves this time out: each event and tick checks it."""
@@ -222,7 +222,10 @@ class MirrorState:
 
     @property
     def is_restored(self) -> bool:
-        """This node was restored: its tally is far behind that of a peer that has a copy, even a half-synced copy."""
+        """This node's whole server was set back to an earlier state (rule 10 in `core`).
+
+        Its tally is then far behind that of a peer that has a copy, even a half-synced copy.
+        """
         theirs = self.peer_hello or self.earlier_hello
         return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tally: a number in both records that shows when a node was restored from a snapshot (rule 10 in `core`).
+"""The tally: a number in both records that shows when a server was restored from a snapshot (rule 10 in `core`).
 
 The activity log forgets a change when both disks have it. A disk that is restored to an earlier moment lacks that
 change again, and its generation may not show it. So before the log forgets, both nodes raise their tally by two. Time

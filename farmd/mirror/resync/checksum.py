@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checksum engine: compares two directories, and can make the target equal to the source. Calls `cext/checksum/`.
 
-Each node runs one end (`ChecksumRun`) over a connection that the caller has made. C does the work, without the GIL.
+A *run*, or *pass*, has two ends (`ChecksumRun`) and a connection that the caller has made. Each node runs one end; only
+`farmd.mirror.node.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a file
+that notes which files were equal, so that the next pass need not read those that are unchanged (`memo.h`).
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
 In a resync the caller must record the target as not consistent before that pass, and as consistent only after it.
@@ -105,7 +107,10 @@ class Options:
     name: str = ""
     """What errors call the tree, if `root` means nothing to people."""
     memo_scope: int = 0
-    """Not 0: `memo` is valid for all runs that give this number, even through different mounts. See `api.h`."""
+    """Not 0: `memo` is valid for all runs that give this number, even through different mounts of the file system.
+
+    0: `memo` is valid only through the mount that it was made through. See `api.h`.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,8 @@ class ChecksumPass(ChecksumRun):
         super().__init__(
             replace(
                 options,
-                # Only a copying pass over the whole tree may use and replace the memo.
+                # Only a copying pass over the whole tree may use and replace the memo (the file that notes which files
+                # were equal: see `checksum`).
                 memo=options.memo if copies_all else None,
                 # With `from_disk` do not resume: an interrupted pass may have found data equal that never reached the
                 # disk.

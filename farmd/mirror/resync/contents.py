@@ -22,7 +22,7 @@ from farmd.mirror.resync.frames import CHUNK_BYTES, INLINE_BYTES, FieldsOf, Fram
 
 _ASK_BYTES = 64 << 20
 """One request asks for the digests of at most this many bytes of a file."""
-_ASKS = 4
+_MOST_OPEN_ASKS = 4
 """At most this many requests for digests may be unanswered.
 
 Their answers, about 16 KiB each, must fit into the sockets' buffers. Otherwise: 1. the target blocks while it sends
@@ -44,7 +44,7 @@ class _Ask:
 
 
 class FileSender:
-    """Sends contents for one round. `paced` gets the number of bytes after each piece that was sent.
+    """Sends contents for one round (see `round`). After each DATA or INLINE frame, `paced` gets its number of bytes.
 
     `missing_there` gets the path of a file that the target lacks, although the log says that it has the file.
     """
@@ -98,7 +98,7 @@ class FileSender:
                 st = os.fstat(fd)
                 self._asks.append(_Ask(path, os.dup(fd), st, data, holes, may_make_anew))
                 self._link.send(Op.ASK, {"p": path.hex(), "n": st.st_nlink, "r": data, "whole": may_make_anew})
-                if len(self._asks) >= _ASKS:
+                if len(self._asks) >= _MOST_OPEN_ASKS:
                     self._use_answer()
 
     def _use_answer(self) -> None:

@@ -25,7 +25,7 @@ MAX_META = 32 << 20
 MAX_DATA = 2 << 20
 """A frame has at most `MAX_META` bytes of JSON, and `MAX_DATA` raw bytes."""
 CHUNK_BYTES = 1 << 20
-"""The primary sends contents in pieces of this size."""
+"""A DATA frame has at most this many bytes of a file."""
 INLINE_BYTES = 4096
 """A whole file up to this size is sent at once. For a larger one the primary first asks the target for digests."""
 

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The primary's side of a resync from the activity log: carries out the steps whose order is in `steps`."""
+"""The primary's side of a resync from the activity log: carries out the steps whose order is in `steps`.
+
+That module also explains *round*, *last round* and *frozen*.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ _QUICK_S = 0.25
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
 """The limits for `LogResync.has_little`, which lets the resync skip to its last round. It has further conditions."""
 _SYNC_BYTES = 512 << 20
-"""If a round sent more than this and skipped no file, both disks are synced: no later resync sends it again."""
+"""If a round sent more than this and left nothing, both disks are synced: no later resync sends it again."""
 
 
 @dataclass(slots=True)

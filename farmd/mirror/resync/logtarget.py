@@ -36,7 +36,7 @@ _MOST_MISSING = 100
 """One answer names at most this many files that the target lacks."""
 _MOST_DIGESTS = MAX_DATA // DIGEST_BYTES
 _MOST_PATH_CHARS = 200
-_NEED_THEIR_FOLDER = frozenset({Op.FOLDER, Op.SPECIAL, Op.INLINE, Op.LINK})
+_NEED_THEIR_PARENT = frozenset({Op.FOLDER, Op.SPECIAL, Op.INLINE, Op.LINK})
 """Frames that make a name. If the target lacks the name's directory, it skips the frame and reports the directory."""
 
 
@@ -55,7 +55,7 @@ class LogResyncTarget:
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded
-        self._folder: tuple[bytes, int] | None = None
+        self._cached_parent: tuple[bytes, int] | None = None
         self._file: tuple[int, Meta] | None = None
         self._missing: list[str] = []
         self._file_systems: list[int] = []
@@ -64,7 +64,7 @@ class LogResyncTarget:
             Op.FOLDER: self._make_folder,
             Op.SPECIAL: self._make_special,
             Op.INLINE: self._write_inline,
-            Op.ALL_LINKS: self._check_names,
+            Op.ALL_LINKS: self._unlink_if_other_file,
             Op.LINK: self._hard_link,
             Op.ASK: self._send_digests,
             Op.FILE: self._begin_file,
@@ -90,7 +90,7 @@ class LogResyncTarget:
             self._link.flush()
             raise PeerError("the resync", text, "It is tried again") from error
         finally:
-            self._forget_folder()
+            self._forget_parent()
             if self._file is not None:
                 os.close(self._file[0])
 
@@ -102,7 +102,7 @@ class LogResyncTarget:
             if op not in self._acts:
                 raise ValueError(f"the primary may not send frame {op}")
             try:
-                if op not in _NEED_THEIR_FOLDER or self._expect_folder_of(self._path(meta["p"], root=op is Op.FOLDER)):
+                if op not in _NEED_THEIR_PARENT or self._expect_parent_of(self._path(meta["p"], root=op is Op.FOLDER)):
                     self._acts[op](meta, data)
             except OSError as error:
                 if "p" in meta:  # Name the file: it may be one that this file system cannot hold.
@@ -111,7 +111,7 @@ class LogResyncTarget:
 
     # ---- names ----
 
-    def _expect_folder_of(self, path: bytes) -> bool:
+    def _expect_parent_of(self, path: bytes) -> bool:
         """Whether the directory of `path` is there. If not, it is noted as missing."""
         with beneath.SuppressGone():
             self._parent(path)
@@ -139,7 +139,7 @@ class LogResyncTarget:
             for name in map(os.fsencode, os.listdir(fd)):
                 if name not in names and not excludes(self._excluded, join(path, name)):
                     self._begin_change()
-                    self._forget_folder()
+                    self._forget_parent()
                     beneath.remove_at(fd, name)
 
     def _make_special(self, meta: Meta, _: bytes) -> None:
@@ -157,7 +157,7 @@ class LogResyncTarget:
                 os.mknod(name, mode, meta["rdev"], dir_fd=self._parent(path))
         self._set_attributes(meta, b"")
 
-    def _check_names(self, meta: Meta, _: bytes) -> None:
+    def _unlink_if_other_file(self, meta: Meta, _: bytes) -> None:
         """If the file here also has names that the primary does not list, it is another file: remove only this name."""
         path = self._path(meta["p"])
         names = {path, *map(self._path, meta["names"])}
@@ -286,16 +286,16 @@ class LogResyncTarget:
     def _parent(self, path: bytes) -> int:
         """A descriptor of the directory that contains `path`. It is cached, so the caller must not close it."""
         folder = os.path.dirname(path)
-        if self._folder is None or self._folder[0] != folder:
+        if self._cached_parent is None or self._cached_parent[0] != folder:
             fd = beneath.open_below(self._root, folder, _DIRECTORY)
-            self._forget_folder()
-            self._folder = (folder, fd)
-        return self._folder[1]
+            self._forget_parent()
+            self._cached_parent = (folder, fd)
+        return self._cached_parent[1]
 
-    def _forget_folder(self) -> None:
-        if self._folder is not None:
-            os.close(self._folder[1])
-            self._folder = None
+    def _forget_parent(self) -> None:
+        if self._cached_parent is not None:
+            os.close(self._cached_parent[1])
+            self._cached_parent = None
 
     def _stat(self, path: bytes) -> os.stat_result | None:
         with beneath.SuppressGone():
@@ -317,7 +317,7 @@ class LogResyncTarget:
             parent = self._parent(path)
             beneath.remove_at(parent, _name(path))
             if stat.S_ISDIR(st.st_mode):
-                self._forget_folder()
+                self._forget_parent()
 
     def _open(self, meta: Meta) -> int | None:
         """Open the regular file that the frame names; make it if `whole` says so. None: it is not there.

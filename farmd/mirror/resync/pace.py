@@ -1,12 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sets the rate of a resync, so that applications hardly notice it.
+"""Sets the rate of a resync, so that applications hardly notice it. A verify or diff is paced in the same way.
 
-A few times a second the controller is told how long changes and syncs of applications take, and answers with a rate.
-While they take at most `slowdown` times as long as without a resync, the rate rises: by a tenth near that limit, by
-half far below it. It doubles if no application writes. If applications are slower than that limit, the rate falls: the
-slower they are, the further it falls. The controller then skips a sample, because data queued at the old rate still
-delays applications. The rate stays between floor and ceiling, so a resync never stands still. It may still not end if
-applications write faster than it sends.
+A few times a second the controller gets a *sample*: the latency of the applications' changes and syncs. It answers with
+a rate. The limit for the latency is `slowdown` times the *usual* latency, which is the latency without a resync.
+
+- If no application writes, the rate doubles.
+- If the latency is far below the limit, the rate rises by 50%. If it is nearer, but within the limit: by 10%.
+- If the latency is above the limit, the rate falls: the higher the latency, the further. The controller then skips a
+  sample, because data queued at the old rate still delays applications.
+- If the usual latency is not known, the rate drops to the floor until the controller has measured that latency.
+
+The rate stays between floor and ceiling (`Pace`), so a resync never stands still. It may still not end if applications
+write faster than it sends.
 
 The controller starts with the applications' usual latency, which the caller has measured before the resync. It learns
 the usual latency again when the rate has been low for a while, because applications may have become slower by their own
@@ -126,7 +131,7 @@ class Controller:
         else:
             # Each short stall of a disk lowers the rate. With RISE alone, the rate would need five seconds to recover.
             rise = RISE_FAR_BELOW if times - 1 < FAR_BELOW * (self.pace.slowdown - 1) else RISE
-            rate, why = self.rate_bytes_s * rise, "writes are hardly slower than without this work"
+            rate, why = self.rate_bytes_s * rise, "writes are within the allowed slowdown"
         rate = _within(self.pace, rate)
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
         return Controller(self.pace, rate, changes, syncs, low, to_ignore, why)

@@ -5,6 +5,9 @@
     rounds:  take the log -> send -> wait until it is applied -> (if it was much: sync both disks -> forget it)
     last:    freeze changes -> take the log -> send -> wait until it is applied -> attach the stream -> thaw changes
 
+A *round* sends what the log names at one moment. Applications go on writing meanwhile, except in a *last round*: then
+changes are *frozen*, which means that the data path lets them wait.
+
 After the last round both copies are equal, and every later change goes to both nodes. If some names of a file are not
 known, all directories are searched for them while applications go on, and another round follows.
 """
