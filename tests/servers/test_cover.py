@@ -80,9 +80,24 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT count(DISTINCT n) FROM t") == "3000\n"
 
+    must(lab, "node2", "farmctl", "mirror", "cover")  # A running mirror is no failure.
+    must(lab, "node2", "systemctl", "stop", "farmd")
     refused = lab.server("node2").run(["dpkg", "--remove", "farmd"])
     assert "this server is the primary of mirror db" in refused.stderr
     psql(lab, "node2", "INSERT INTO t VALUES (0)")
+    must(lab, "node2", "systemctl", "start", "farmd")
+    wait_for(lab, "node2", "farmctl", "mirror", "status", "--check")
     must(lab, "node2", "systemctl", "stop", UNIT)
     must(lab, "node2", "farmctl", "mirror", "stop", "db")
     must(lab, "node2", "dpkg", "--remove", "farmd")
+
+    must(lab, "node2", "systemctl", "start", UNIT)
+    psql(lab, "node2", "INSERT INTO t VALUES (-1)")
+    must(lab, "node2", "systemctl", "stop", UNIT)
+    lab.server("node2").install(package)
+    must(lab, "node2", "farmctl", "mirror", "start", "db")
+    for node in PAIR:
+        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep discard")
+    must(lab, "node2", "farmctl", "mirror", "promote", "db")
+    must(lab, "node2", "systemctl", "start", UNIT)
+    assert psql(lab, "node2", "SELECT min(n) FROM t") == "-1\n"

@@ -61,6 +61,15 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
     return fd
 
 
+def is_running(folder: Path) -> bool:
+    """Whether an agent or one of its children holds the lock of this mirror. Raises OSError and NotFound."""
+    try:
+        os.close(lock(folder / "lock", wait_s=0))
+    except Refused:
+        return True
+    return False
+
+
 def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
     """Before covering: set MUST_COMPARE_ALL for each mirror in `state` whose copy programs could have written to.
 
@@ -100,6 +109,9 @@ def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
     """
     for folder in sorted(path.parent for path in state.glob("*/record")):
         try:
+            if is_running(folder) and not covers.uncovered(config := mirrorfile.load_or_recall(folder)):
+                yield from ((each.path, None) for each in config.directories)
+                continue
             with scoped(lock(folder / "lock")):
                 yield from _cover_mirror(folder)
         except (FarmError, OSError) as error:

@@ -1,23 +1,48 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.mirror.datapath.leftbehind STATE` warns of the copies that a removal of the package uncovers.
+"""What the package does for its mirrors when it is removed: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
 
-STATE is the folder of this server's mirrors, which must have stopped. Without its cover a half-synced copy looks like
-good data.
+STATE is the folder of this server's mirrors. The STEP `object` comes first, and `warn` when the mirrors have stopped.
 """
 
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.config.mirrorfile import load_or_recall
+from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copystate import check_removal
+from farmd.mirror.datapath.directories import is_running
 
 
-def main(state: Path) -> None:
-    """Write to standard error what `farmctl mirror remove --force` would say of each copy."""
-    for folder in sorted(path.parent for path in state.glob("*/record")):
+def _object(folders: list[Path]) -> None:
+    """Print a line for each mirror without a module that is primary here. Any line stops the removal.
+
+    farmd stops or moves the application of a module. Other programs would lose their files while they run.
+    """
+    for folder in folders:
+        with suppress(FarmError, OSError):  # People must be able to remove a farmd that is broken.
+            config = load_or_recall(folder)
+            hidden = set(config.paths) - set(covers.uncovered(config))
+            is_mounted = not all(map(covers.is_covered, hidden))
+            if is_mounted and is_running(folder) and not config.has_module(folder):
+                sys.stdout.write(
+                    f"farmd is not removed: this server is the primary of mirror {config.name}. Stop the programs "
+                    f"that use it, run `farmctl mirror swap {config.name}` or `farmctl mirror stop {config.name}`, "
+                    "and try again\n"
+                )
+
+
+def _warn(folders: list[Path]) -> None:
+    """Write to standard error what `farmctl mirror remove --force` would say of each copy, and flag it as BYPASSED.
+
+    Without its cover a half-synced copy looks like good data. Without the flag: 1. a database commits to the uncovered
+    copy; 2. farmd is installed again, and says that either node may be promoted.
+    """
+    for folder in folders:
+        covers.note_bypass(folder)
         try:
             config = load_or_recall(folder)
             if warnings := check_removal(config, folder, force=True):
@@ -28,4 +53,4 @@ def main(state: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    {"object": _object, "warn": _warn}[sys.argv[1]](sorted(path.parent for path in Path(sys.argv[2]).glob("*/record")))
