@@ -11,7 +11,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#define HARMLESS (MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC)
+#define NOSUID_NODEV_NOEXEC (MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC)
 
 // Copies a mount so that the copy begins at `path`: there is no way up from it. "" is the directory `at` itself. With
 // AT_RECURSIVE as `more` the copy has the mounts below, too. Returns a descriptor, which holds the copy, or -errno.

@@ -118,7 +118,7 @@ static int list_again(struct target *target, const struct folder *folder, const 
 							  : 0;
 }
 
-int folder_again(struct target *target, struct folder *folder, const char *name)
+int list_in_next_sweep(struct target *target, struct folder *folder, const char *name)
 {
 	folder->may_differ = 1;
 	return list_again(target, folder, name);

@@ -180,7 +180,7 @@ static int reconcile_self(struct target *target, struct listing *listing)
 				       .xattrs_length = (uint32_t)listing->self_xattrs.used};
 
 	if (listing->self_code == EAGAIN)
-		return folder_again(target, listing->folder, "");
+		return list_in_next_sweep(target, listing->folder, "");
 	if (listing->self_code) {
 		listing->folder->may_differ = 1;
 		run_report(&target->run, CHECKSUM_UNREADABLE, listing->self_code, listing->folder->path, "");
@@ -212,7 +212,7 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags, i
 		if (!*folder->path)
 			return run_fail(&target->run, ENOENT, "the directory to copy from is gone");
 		*(slash ? slash : folder->path) = 0;
-		result = folder_again(target, folder, "");
+		result = list_in_next_sweep(target, folder, "");
 	} else if (flags & ENTRIES_UNREADABLE || listing->is_mounted_over) {
 		folder->may_differ = 1;
 		run_report(&target->run, CHECKSUM_UNREADABLE, listing->is_mounted_over ? EXDEV : error, folder->path,

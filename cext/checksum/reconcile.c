@@ -75,7 +75,7 @@ static int make_link(struct target *target, struct listing *listing, const struc
 	    !apply_link(target->run.options->root_fd, other->path, other->target, listing->fd, wanted->name))
 		return 0;
 	if (errno == ESTALE || errno == ENOENT || errno == ELOOP)
-		return folder_again(target, listing->folder, wanted->name);
+		return list_in_next_sweep(target, listing->folder, wanted->name);
 	return target_fail(target, errno, "linking", listing->folder->path, wanted->name);
 }
 
@@ -107,7 +107,7 @@ static int act(struct target *target, struct listing *listing, const struct entr
 		listing->folder->may_differ = 1;
 		return 0;
 	case NAME_CHANGING:
-		return folder_again(target, listing->folder, wanted->name);
+		return list_in_next_sweep(target, listing->folder, wanted->name);
 	case NAME_LINK:
 		return target->writes ? make_link(target, listing, wanted) : 0;
 	case NAME_NEW:

@@ -130,8 +130,8 @@ struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const struct folder *folder);
 // The directory changed meanwhile: lists it again in the next sweep, or reports it after the last.
-int folder_again(struct target *target, struct folder *folder, const char *name);
-// As folder_again(), for a file that changed while its contents were compared.
+int list_in_next_sweep(struct target *target, struct folder *folder, const char *name);
+// As list_in_next_sweep(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 // If it `has_busy`, only the last sweep adds it to the memo, without the files that changed.

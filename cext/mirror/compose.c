@@ -71,7 +71,7 @@ int mirror_compose(const char *const *names, const int *directories, int count, 
 	pthread_t thread;
 
 	for (; all.count < count && all.count < PARTS_MAX && all.result >= 0; all.count += all.result >= 0)
-		all.result = all.mounts[all.count] = copy_mount(directories[all.count], "", 0, HARMLESS);
+		all.result = all.mounts[all.count] = copy_mount(directories[all.count], "", 0, NOSUID_NODEV_NOEXEC);
 	if (all.result >= 0 && all.count < count)
 		all.result = -E2BIG;
 	if (all.result >= 0) {

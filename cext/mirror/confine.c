@@ -72,7 +72,7 @@ static int drop_capabilities(void)
 // Makes `fd` refer to the same directory in a detached copy of its mount.
 static int replace_with_copy(int fd)
 {
-	int copy = copy_mount(fd, "", 0, HARMLESS);
+	int copy = copy_mount(fd, "", 0, NOSUID_NODEV_NOEXEC);
 	AUTO_CLOSE int opened = copy < 0 ? copy : openat(copy, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
 
 	if (copy < 0)

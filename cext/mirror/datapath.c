@@ -279,7 +279,7 @@ int mirror_checkpoint(struct mirror *fs)
 	change.checkpoint = begin_checkpoint(fs);
 	if (!change.checkpoint)
 		return -ENOTCONN;
-	// Modification times of files that were reported up to here belong to the checkpoint.
+	// Send the waiting modification times first, so that the peer's sync covers them.
 	times_send_all(fs);
 	code = event_after_sync(fs, parts_sync(&fs->parts));
 	// The peer syncs after this node, so its answer means that both disks have everything.

@@ -50,11 +50,12 @@ int handle_of(int fd, int part, struct mirror_handle *handle)
 	return 0;
 }
 
-static const struct parts *only_parts; // if set, the only descriptors through which the sandbox allows handles
+// If set, handle_open() uses these parts: the sandbox allows open_by_handle_at() only with their descriptors.
+static const struct parts *sandbox_parts;
 
 void handles_open_through(const struct parts *parts)
 {
-	only_parts = parts;
+	sandbox_parts = parts;
 }
 
 int handle_open(const struct parts *parts, const struct mirror_handle *handle, int flags)
@@ -62,8 +63,8 @@ int handle_open(const struct parts *parts, const struct mirror_handle *handle, i
 	union kernel_handle wanted;
 	int part = handle_part(handle);
 
-	if (only_parts)
-		parts = only_parts;
+	if (sandbox_parts)
+		parts = sandbox_parts;
 	if (part > parts->count)
 		return -ESTALE;
 	wanted.head.handle_type = (int)(handle->type & ((1u << PART_SHIFT) - 1));

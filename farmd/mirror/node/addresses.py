@@ -50,7 +50,7 @@ class AddressWatch:
         agent = self._agent
         with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
             await self._follow_addresses()
-        agent.failover.tell()
+        agent.failover.send_faults()
         if agent.peer.control is not None or self._is_alone():
             await self._read_if_due()
 

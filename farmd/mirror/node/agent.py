@@ -161,7 +161,7 @@ class Agent:
                 event = event or await self._queue.get()
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
-            self.failover.tell()
+            self.failover.send_faults()
             # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()

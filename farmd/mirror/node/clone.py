@@ -150,6 +150,7 @@ class ImageClone(DirectoryClone):
             size = os.fstat(old).st_size
             with scoped(os.open(target, os.O_RDWR)) as new:
                 os.ftruncate(new, size)
+                # Piece numbers wrap after `PIECES`, so in a huge image one number names several ranges.
                 changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
                 _copy_pieces(old, new, changed)
 

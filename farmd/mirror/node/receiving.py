@@ -148,7 +148,7 @@ class Receiving:
                 secured(connection.dup(), _keys(order), order["peer"], server=True) as secure,
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
-                on_first_change = partial(_empty_before_file, order.get("before", ""))
+                on_first_change = partial(_drop_record_before_resync, order.get("before", ""))
                 LogResyncTarget(order["root"], link, on_first_change, tuple(order["excluded"])).run(differences)
             return passed
         except (FarmError, OSError) as error:
@@ -180,8 +180,8 @@ def _confine(order: Message, fds: list[int]) -> None:
     confine(order["root"], order["receiver_folder"], tuple(map(Path, order["readable"])), fds[0] if fds else None)
 
 
-def _empty_before_file(path: str) -> None:
-    """Empty the file `CopySnapshot.before`, if it is there. Durable on return."""
+def _drop_record_before_resync(path: str) -> None:
+    """The copy is about to change, so the record in `CopySnapshot.before` is outdated. Empty that file, durably."""
     with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
         os.fsync(fd)
 

@@ -48,7 +48,7 @@ class Hello:
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
     tally: int | None = None
-    """See the module `tally`. None: the node runs a release from before commit 78e2d287, which keeps no tally."""
+    """See the module `tally`. None: the node runs an older release, which keeps no tally."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
@@ -76,7 +76,7 @@ class TargetReady:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """From the primary: everything is sent, and I acknowledge nothing without you any more.
+    """From the primary: everything is sent. From now on, operations wait for the peer as `AckMode` says.
 
     A secondary in sync gets it, too: when the primary has begun a new generation, or has found the register lost.
     """

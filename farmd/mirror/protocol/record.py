@@ -50,8 +50,8 @@ class MirrorRecord:
     """
     consistent: bool = False
     was_primary: bool = False
-    """The node became primary. Since then it has not resigned or handed over because its disk failed, and its copy
-    was neither resynced nor given up."""
+    """Set at a promotion. Cleared when the node resigns, when a failed disk makes it hand over, and when its copy is
+    resynced or given up."""
     peer_stale: bool = False
     """The peer may lack writes that were acknowledged here."""
     claim: Claim | None = None
@@ -72,6 +72,7 @@ class MirrorRecord:
     def half_synced(self) -> bool:
         """A resync has begun to overwrite the copy and has not ended, the disk failed, or the copy was uncovered.
 
+        A primary's failed disk counts only if that primary has handed over because of it.
         *Uncovered*: programs could write to the copy without the mirror (`farmd.mirror.datapath.covers`).
         """
         return not self.consistent and self.generation != BLANK

@@ -85,7 +85,7 @@ class LogResyncTarget:
         except PeerError:
             raise
         except Exception as error:  # a hostile frame may raise anything
-            text = f"a change could not be made there: {str(error) or type(error).__name__}"
+            text = f"the secondary could not make a change: {str(error) or type(error).__name__}"
             self._link.send(Op.FAILED, {"text": text})
             self._link.flush()
             raise PeerError("the resync", text, "It is tried again") from error
