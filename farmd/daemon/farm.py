@@ -111,7 +111,7 @@ class LocalFarm:
             registers = Registers(config, keys, daemon.launcher, daemon.tell)
             self._engine.before_roll = registers.before_roll
             daemon.add(registers)
-            daemon.add(RegisterWatch(config, self._engine.report, daemon.tell))
+            daemon.add(RegisterWatch(config, keys, self._engine.report, daemon.tell))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.keepers.values(), fence.fence_applications))
         self._add_desks(nodes)

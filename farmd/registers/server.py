@@ -28,7 +28,7 @@ from farmd.base.servicemanager import show_life
 from farmd.config.mirrorfile import address
 from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.mirror.protocol.arbiter import decode_register
-from farmd.registers.voter import VoterAsk
+from farmd.registers.voter import CAN_VOTE, VoterAsk
 from farmd.registers.voterdisk import ALONE, VoterDisk
 from farmd.registers.voterjson import answer_data, read_ask
 
@@ -38,6 +38,8 @@ _IDLE_S = 30.0
 """Seconds after which an idle connection is closed. Only callers with a valid certificate can keep one open."""
 _LOOK_S = 1.0
 """Seconds between two looks for new keys."""
+_PROBE_S = 10.0
+"""Seconds between two trial writes."""
 
 
 class RegisterServer:
@@ -47,8 +49,19 @@ class RegisterServer:
         """`only_nodes`: refuse a certificate that names no node of the mirror. Voters of a farm also ask each other."""
         self._disk, self._only_nodes = disk, only_nodes
         self._callers: set[asyncio.StreamWriter] = set()
+        self._disk_trouble = ""
         self.era = 0
         """Rises when the keys change. A caller that connected with the old keys is not served any more."""
+
+    async def watch_disk(self) -> None:
+        """Try a write now and then, until cancelled. The result decides only the answer to `CAN_VOTE`, never a vote."""
+        while True:
+            before, self._disk_trouble = self._disk_trouble, await asyncio.to_thread(self._disk.try_write)
+            if self._disk_trouble != before:
+                news = f"cannot vote: {self._disk_trouble}" if self._disk_trouble else "can vote again"
+                with contextlib.suppress(OSError):  # The log may lie on that disk.
+                    sys.stderr.write(f"registers: this server {news}\n")
+            await asyncio.sleep(_PROBE_S)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, era: int = 0) -> None:
         """Answer the questions of a connection that was accepted in `era`.
@@ -81,6 +94,8 @@ class RegisterServer:
             number, ask = request.get("n", 0), read_ask(request)
             if self._only_nodes:
                 self._check_caller(tls, ask)
+            if ask == CAN_VOTE and self._disk_trouble:
+                return number, FarmError("the register", self._disk_trouble, "Repair that disk")
             return number, answer_data(self._disk.answer(ask))
         except FarmError as error:
             return number, error
@@ -131,6 +146,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
         sys.stderr.write(f"registers: listening on {listen[0]}:{listen[1]}\n")
         sys.stderr.flush()
         living = asyncio.create_task(show_life())
+        watching = asyncio.create_task(server.watch_disk())
         while not living.done():
             written_ns = keys.written_ns()
             acceptor = Acceptor(listener, partial(_let_in, server, keys.server()))
@@ -138,6 +154,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
             await _wait_for_new_keys(keys, written_ns)
             await acceptor.end(0)
             server.hang_up()
+        watching.cancel()
 
 
 def _usable_keys(folder: Path) -> Keys:

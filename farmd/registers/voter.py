@@ -34,6 +34,10 @@ class VoterAsk:
     value: bytes | None = None
 
 
+CAN_VOTE = VoterAsk("0" * 32)
+"""Reads a register that no mirror has. A voter refuses this question while its disk refuses writes."""
+
+
 @dataclass(frozen=True, slots=True)
 class VoterAnswer:
     """What the voter's disk has after it did what `ask` says, or refused that."""

@@ -8,13 +8,16 @@ two different rolls.
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import re
 import zlib
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.durable import replace_file, sync_folder
+from farmd.base.errors import reason
 from farmd.base.slots import read_slots, write_slots
 from farmd.cluster.protocol.binary import mask_of, nodes_of, read_roll
 from farmd.model.nodes import NodeId
@@ -47,6 +50,18 @@ class VoterDisk:
         cells = {path.name: _read(path) for path in self._folder.glob("cells/*") if _NAME.fullmatch(path.name)}
         roll = self._roll or read_roll((self._folder.with_name(ROLL)).read_text())
         return Voter(roll_for_registers(roll), cells, self._write, self.forgot()).answer(ask)
+
+    def try_write(self) -> str:
+        """Write `FOLDER/probe` in place, as a vote is written. Returns why that failed; "" if it did not."""
+        path = self._folder / "probe"
+        try:
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_slots(path, b"")
+        except OSError as error:
+            # A full disk has no room to make this file, but the registers have their room already.
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or os.path.exists(path):
+                return f"its disk refuses writes in {self._folder} ({reason(error)})"
+        return ""
 
     def forgot(self) -> frozenset[Voters]:
         """The lists in which this server voted with a disk that is lost. Raises OSError or ValueError."""

@@ -21,7 +21,7 @@ from farmd.model.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.store import ANSWER_S, StoredValue
-from farmd.registers.voter import VoterAnswer, VoterAsk
+from farmd.registers.voter import CAN_VOTE, VoterAnswer, VoterAsk
 from farmd.registers.voterjson import ask_data, read_answer
 
 Places = Mapping[NodeId, tuple[str, int]]
@@ -57,11 +57,20 @@ class VoterConnections:
         except TimeoutError:
             why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
             step = "Start the servers that are off, and make sure that these TCP ports are open between all servers"
+            step += ". The disk of each voter must take writes"
             if len(self._lines) > 1:  # Else it is the witness of a mirror without a cluster.
                 step += ". If most are lost for good, have this one go on: `farmctl ready NODE --alone`"
             raise PeerError("the register", f"no majority answers ({why})", step) from None
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
+
+    async def trouble_of(self, voter: NodeId, within_s: float) -> str:
+        """Why `voter` could not vote now; "" if it could."""
+        line = next(line for line in self._lines if line.voter == voter)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                await line.ask(CAN_VOTE)
+        return line.trouble
 
     async def close(self) -> None:
         """Hang up."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A server of a mirror module says so if it hears a voter, but does not reach its registers."""
+"""A server of a mirror module says so if it hears a voter, but that voter could not vote."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,6 +15,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon import registerwatch
 from farmd.model.nodes import MemberState
+from farmd.registers.voters import VoterConnections
 from tests.unit import farms
 from tests.unit.test_trials import HurriedLoop
 
@@ -45,7 +46,7 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
         return replace(well, peers=(*well.peers[:2], replace(well.peers[2], state=state)))
 
     async def story() -> None:
-        watch = registerwatch.RegisterWatch(config, report, tell)
+        watch = registerwatch.RegisterWatch(config, Path(), report, tell)
         running = asyncio.create_task(watch.run())
         await asyncio.sleep(0.5)
         for second in range(100):
@@ -56,6 +57,31 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
         assert running.cancel()
 
     monkeypatch.setattr(registerwatch, "refusal", refusal)
+    monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(return_value=""))
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(story())
     assert tell.call_count == bool(shown_s)
+
+
+@pytest.mark.parametrize("me", range(3))
+def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(monkeypatch: pytest.MonkeyPatch, me: int) -> None:
+    module = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv/db",)))
+    config = replace(farms.config(), modules=(module,), me=farms.config().members[me])
+    troubles = {config.members[2].id: "bad disk"}
+
+    async def story() -> None:
+        watch = registerwatch.RegisterWatch(config, Path(), AsyncMock(return_value=farms.report(farms.view())), Mock())
+        running = asyncio.create_task(watch.run())
+        await asyncio.sleep(31)
+        (problem,) = (await watch.show()).problems
+        assert problem["severity"] == "error"
+        assert problem["text"].endswith("node3 cannot vote on whose copy counts: bad disk")
+        troubles.clear()
+        await asyncio.sleep(5)
+        assert (await watch.show()).problems == []
+        assert running.cancel()
+
+    monkeypatch.setattr(registerwatch, "refusal", AsyncMock(return_value=None))
+    monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(side_effect=lambda one, _: troubles.get(one, "")))
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        runner.run(story())

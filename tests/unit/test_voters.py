@@ -368,3 +368,33 @@ def test_a_witness_with_the_wrong_folder_of_keys_says_which_one_it_needs(tmp_pat
 
     assert (ended.returncode, len(ended.stderr.splitlines())) == (1, 1)
     assert "Give the folder `witness`" in ended.stderr
+
+
+def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node, probe = NodeId(1), folder / "state1/registers/probe"
+    server = RegisterServer(_disk(folder, node))
+    _take(folder, node, first_roll(frozenset({node})))
+    probe.mkdir(parents=True)
+    monkeypatch.setattr("farmd.registers.server._PROBE_S", 0.01)
+    monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)
+
+    async def life() -> None:
+        async with asyncio.timeout(20), _asking(folder, node) as (voters, store):
+            watching = asyncio.create_task(server.watch_disk())
+            while f"its disk refuses writes in {probe.parent}" not in await voters.trouble_of(node, 5):
+                assert not watching.done()
+            assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"one") is not None
+            probe.rmdir()
+            while await voters.trouble_of(node, 5):
+                assert not watching.done()
+            watching.cancel()
+
+    asyncio.run(life())
+    assert capsys.readouterr().err.count("this server cannot vote") == 1
+
+
+def test_a_disk_without_room_for_the_trial_write_can_vote(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.base.slots.reserve", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    assert _disk(folder, NodeId(1)).try_write() == ""
