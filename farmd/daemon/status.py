@@ -269,7 +269,6 @@ def _problems(
         )
     if few := too_few_votes(config):
         yield few
-    yield from no_vote_to_spare(config, report)
     if not report.exclusive and config.profile is Profile.AVAILABLE:
         is_back = any(member["state"] == MemberState.JOINING for member in members)
         mend = "Bring the peer or the link to it back, or add a witness and use profile exclusive"
@@ -284,6 +283,7 @@ def _problems(
         is_needed, is_departing = not lease["valid"], member["name"] in departing
         for problem in _member_problems(config, member, is_needed=is_needed, is_departing=is_departing):
             yield {**problem, "node": member["name"]}
+    yield from no_vote_to_spare(config, report)
     yield from hindered_problems(config, report)
     for warning in report.warnings:
         text, _, step = warning.partition(". ")

@@ -62,18 +62,20 @@ def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
 
 
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """A warning if some voters were never heard, and so the farm cannot lose another voter.
+    """A warning if some voters were never heard or have left, and so the farm cannot lose another voter.
 
-    With up to three voters there is no warning: everybody knows that one absent voter leaves no vote to spare.
+    It is no error, because each reboot of one of three servers causes it. Of three voters, only one that has left
+    is named, because a clean shutdown looks harmless.
     """
     roll, states = roll_in_force(config, report), {peer.id: peer.state for peer in report.peers}
     heard = {node for node, state in states.items() if state not in SILENT}
     voters = [member for member in config.members if member.id in roll.voters]
-    unseen = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) is MemberState.UNSEEN]
-    if len(voters) > 3 and unseen and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
+    named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 else (MemberState.LEFT,)
+    away = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) in named]
+    if len(voters) > 2 and away and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
         yield ProblemData(
             severity="warning",
-            text=f"the farm lacks the vote of {listed(unseen)}: if one more voter fails, all servers stop serving",
+            text=f"the farm lacks the vote of {listed(away)}: if one more voter fails, all servers stop serving",
             next_step="Start the missing servers. `farmctl remove NODE` takes out a member that does not exist",
         )
 

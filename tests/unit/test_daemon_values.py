@@ -159,6 +159,14 @@ def test_absent_voters_that_leave_no_vote_to_spare_are_named(heard: int, warns: 
     assert ["node4 and node5" in text for text in said] == [True] * warns
 
 
+def test_status_says_what_the_next_failure_costs_when_one_of_three_voters_has_left() -> None:
+    report = farms.report(farms.view())
+    report = replace(report, peers=(*report.peers[:2], replace(report.peers[2], state=MemberState.LEFT)))
+    found = farm_status(farms.config(), report, NOW_NS, LocalFacts(()))["problems"]
+    text = "the farm lacks the vote of node3: if one more voter fails, all servers stop serving"
+    assert [one["severity"] for one in found if one["text"] == text] == ["warning"]
+
+
 def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     config = replace(farms.config(), voters=frozenset(farms.NODES[:2]))
     found = farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"]
