@@ -130,6 +130,18 @@ def test_a_start_is_not_refused_for_its_own_copy_in_the_namespace_of_a_sandboxed
         assert _refusal(data) == ""
 
 
+def test_a_stopped_mirror_leaves_no_mount_in_a_sandboxed_service_that_started_after_it(data: Path) -> None:
+    """Such a mount keeps the file system in use after `umount`, so a failed Btrfs cannot be mounted again."""
+    folder = data.with_name("folder")
+    run("mount", "--make-shared", data.parent)
+    assert _refusal(data) == ""
+    with _program("c.unshare(0x20000); sh('mount --make-rslave /')", data, data.with_name("other")) as name:
+        mounts = Path("/proc", name.strip("(pid )"), "mountinfo")
+        assert str(folder / covers.BACKING) in mounts.read_text()
+        covers.close_copies(folder)
+        assert str(folder) not in mounts.read_text()
+
+
 def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
     other = data.with_name("other")
     with _loop(data / "file") as name:

@@ -150,6 +150,11 @@ def close_copies(folder: Path) -> None:
     """Unmount everything in `folder`. Else a stopped mirror would keep the directory's file system in use."""
     for place in reversed(mounted_in(folder)):
         unmount_all(place)
+        if [each.path for each in MountTable().way_to(place)[-1:]] == [folder / APART]:
+            # A sandboxed service that started after the mirror has a copy of this mount, and no unmount in `apart`
+            # reaches that copy. The kernel unmounts all copies when their mount point is removed.
+            with suppress(OSError):
+                place.rmdir()
 
 
 @contextmanager
