@@ -89,15 +89,18 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     wait_for(lab, "node2", "farmctl", "mirror", "status", "--check")
     must(lab, "node2", "systemctl", "stop", UNIT)
     must(lab, "node2", "farmctl", "mirror", "stop", "db")
-    must(lab, "node2", "dpkg", "--remove", "farmd")
+    for node in PAIR:
+        must(lab, node, "dpkg", "--remove", "farmd")
 
     must(lab, "node2", "systemctl", "start", UNIT)
     psql(lab, "node2", "INSERT INTO t VALUES (-1)")
     must(lab, "node2", "systemctl", "stop", UNIT)
-    lab.server("node2").install(package)
+    for node in PAIR:
+        lab.server(node).install(package)
+    assert must(lab, "node2", "findmnt", "-no", "SOURCE", "-T", DATA) == f"farmd-cover[{DATA}]\n"
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:
-        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep discard")
+        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both copies.*Find out where'")
     must(lab, "node2", "farmctl", "mirror", "promote", "db")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT min(n) FROM t") == "-1\n"

@@ -424,6 +424,8 @@ def test_a_node_whose_own_copy_was_touched_says_what_each_promotion_does() -> No
     for event in (CopyTouched("/data"), PeerConnected(1), PeerSaid(1, PEER)):
         node.handle(0, event)
     assert "Promote this node to keep what they wrote, or node 2 to discard it" in node.status().why
+    node.handle(0, PeerSaid(1, replace(PEER, touched=True)))
+    assert "in both copies without the mirror. Find out where" in node.status().why
 
 
 def _resyncs(commands: list[Command]) -> bool:

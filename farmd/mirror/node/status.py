@@ -18,7 +18,7 @@ from farmd.mirror.node.disk import is_image_full, why_unwritable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.mirror.protocol.status import MirrorStatus
+from farmd.mirror.protocol.status import BOTH_TOUCHED, MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
@@ -138,6 +138,9 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return f"the last verify found that this copy differs from that of {peer}", _how_to_choose(agent)
     if path := agent.journal.bypassed:
         step = f"Promote this node to keep what they wrote, or {peer} to discard it"
+        if agent.peer.hello is not None and agent.peer.hello.touched:
+            step = BOTH_TOUCHED
+            path = "both copies"
         step = "Promote this node: its copy is the newer one" if agent.core.status().newer == "this" else step
         return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:

@@ -15,6 +15,8 @@ from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_th
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
+BOTH_TOUCHED = "Find out where the application has run, and promote that node: that discards the other copy's changes"
+
 
 @dataclass(frozen=True, slots=True)
 class MirrorStatus:
@@ -170,6 +172,8 @@ def _whom_to_promote(state: MirrorState) -> str:
     if theirs.hangs:
         return f"the disk of {peer} hangs: repair it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
+    if is_equal and theirs.touched and state.is_touched:
+        return f"programs may have worked in both copies without the mirror. {BOTH_TOUCHED}"
     if is_equal and (theirs.touched or state.is_touched):
         touched, other = (peer, "this node") if theirs.touched else ("this node", peer)
         return (
