@@ -28,7 +28,7 @@ from farmd.daemon.inforce import check_attachment, check_key, check_node_table, 
 from farmd.daemon.mirrorcontent import MirrorContent
 from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
-from farmd.daemon.refusals import refuse_dark_weights
+from farmd.daemon.refusals import refuse_dark_weights, refuse_undo_of_address
 from farmd.daemon.voterchange import too_few_votes
 from farmd.host import claims, interfaces
 from farmd.joining import certificates, farmtext, founding
@@ -118,6 +118,7 @@ class ConfigurationApi(Part):
             if why:
                 text = f"{member.name} cannot take the newest revision of the configuration: {why}"
                 step = f"Fix that on {member.name}: it then takes the revision by itself"
+                step += ". If the mistake is in the revision, correct it on another server and run `farmctl apply`"
                 problems.append(ProblemData(severity="warning", text=text, next_step=step))
         if self._former:
             text = f"farm.toml no longer has {listed(self._former)}, which may still know the cluster's keys"
@@ -209,6 +210,8 @@ class ConfigurationApi(Part):
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes
             files, why = self._proposed(body, old, view)
+            if confirm_s:
+                refuse_undo_of_address(*(parse_here(one, self._keeper.farm_toml) for one in (old.files, files)))
             changes = self._changes(old.files, files) if files != old.files else ""
             return files, why
 

@@ -251,7 +251,8 @@ def _how_to_spread(config: FarmConfig, report: EngineReport, source: str, older:
     if not source:
         return f"The change is applied. If this lasts, see `farmctl status` on {listed(older) or 'the other nodes'}"
     copies = f"it copies farm.toml and the key to {', '.join(older) or 'all nodes'}"
-    return f"Run `farmctl apply` on {source}; {copies}. If you have done that, see `farmctl status` on those"
+    back = "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
+    return f"Run `farmctl apply` on {source}; {copies}. If you have done that, see `farmctl status` on those. {back}"
 
 
 def _problems(

@@ -51,7 +51,7 @@ def _by_address(
     for link in links.values():
         if link.name in holders.get(address, ()):
             return link
-    cause = "no interface of this network namespace has it"
+    cause = f"the server has no interface with {address}"
     raise KernelError(
         f"address {address}",
         cause,

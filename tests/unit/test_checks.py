@@ -241,7 +241,7 @@ def test_an_address_that_is_elsewhere() -> None:
 def test_interfaces() -> None:
     assert look(CheckKind.INTERFACE, "lo") == "lo has a carrier"
     assert look(CheckKind.INTERFACE, "none0") == "failed: there is no interface none0"
-    assert "no interface of this network namespace has it" in look(CheckKind.INTERFACE, "192.0.2.77")
+    assert "the server has no interface with 192.0.2.77" in look(CheckKind.INTERFACE, "192.0.2.77")
 
 
 def test_scripts(tmp_path: Path) -> None:

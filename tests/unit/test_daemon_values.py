@@ -131,7 +131,8 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
     assert problems(report) == [
         "warning: farm.toml or the hash key of node2 is not in force: other nodes have a different one. "
         "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
-        "If you have done that, see `farmctl status` on those"
+        "If you have done that, see `farmctl status` on those. "
+        "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
     ]
 
 
