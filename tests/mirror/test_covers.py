@@ -630,7 +630,7 @@ def test_removing_the_package_shows_why_leave_fails_unless_there_is_no_cluster(t
     said = f"farmctl: {ServerBackend.outside(backend)}\n"
     script = (Path(__file__).parents[2] / "packaging/debian/farmd.prerm").read_text().split("#DEBHELPER#")[0]
     script = 'farmctl() { echo data; printf %s "$SAID" >&2; return 1; }\n' + script
-    script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}")
+    script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}").replace("/usr/lib/farmd/bin/python3", "true")
 
     command = ["env", f"SAID={said}", "sh", "-c", script, "prerm", "remove"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
