@@ -28,6 +28,7 @@ from farmd.mirror.datapath.directories import cover_all
 from tests.mirror.nodes import MirrorNode, TwoNodes, equal
 from tests.mirror.power import VolatileDisk
 from tests.mirror.servers import DATABASES, Database, end_at_once
+from tests.mirror.volatile import SICK
 from tests.promises import BrokenPromise, never
 
 KINDS = {
@@ -253,7 +254,7 @@ class Killing:
         mark.touch()
         # A database whose log is in a second directory may write nothing to this disk for minutes.
         probe = self._primary.places["data"] / "probe"
-        subprocess.run(["dd", "if=/dev/zero", f"of={probe}", "count=8", "conv=fsync", "status=none"], check=True)
+        subprocess.run(["dd", f"of={probe}", "conv=fsync", "status=none"], input=SICK * 200, check=True)
         probe.unlink()
         self._primary.wait("told of it", lambda status: not status["in_sync"])
         time.sleep(self._dice.uniform(0.0, 2 * _WORK_S))
