@@ -428,6 +428,13 @@ def test_a_node_whose_own_copy_was_touched_says_what_each_promotion_does() -> No
     assert "in both copies without the mirror. Find out where" in node.status().why
 
 
+def test_a_newer_node_warns_that_its_promotion_discards_what_programs_wrote_to_the_stale_copy() -> None:
+    node = _node(replace(RECORD, generation=G2, history=(_era(G1), _era(G2))))
+    for event in (PeerConnected(1), PeerSaid(1, replace(PEER, touched=True))):
+        node.handle(0, event)
+    assert "Promoting this node discards what programs wrote on node 2" in node.status().why
+
+
 def _resyncs(commands: list[Command]) -> bool:
     return BecomeTarget in _said(commands)
 

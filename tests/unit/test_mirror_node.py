@@ -856,6 +856,7 @@ def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_not
     agent.resync.last_verify.doubts_this_copy.return_value = False
     agent.core.status().newer = newer
 
+    agent.peer.hello.touched = False
     assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer
 
 

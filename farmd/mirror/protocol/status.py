@@ -180,10 +180,21 @@ def _whom_to_promote(state: MirrorState) -> str:
             f"programs may have worked in the copy of {touched} without the mirror. Promote {touched} to keep what "
             f"they wrote, or {other} to discard it"
         )
+    if theirs.touched and theirs.consistent:
+        cause = f"programs may have worked in the copy of {peer} without the mirror"
+        return f"{cause}. {discard_warning(peer, 'this node')}"
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if is_equal and theirs.claiming and state.record.claim is None:
         return f"promote {peer}"
     return "promote this node"
+
+
+def discard_warning(stale: str, newer: str) -> str:
+    """The warning if programs may have written to a stale copy: generations know nothing of such writes."""
+    return (
+        f"Promoting {newer} discards what programs wrote on {stale}. "
+        "If the application has run there, first save that copy; `farmctl mirror status` there names its path"
+    )
 
 
 def _why_primary(state: MirrorState) -> str:
