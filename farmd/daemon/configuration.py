@@ -13,7 +13,7 @@ import random
 import ssl
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -92,6 +92,7 @@ class ConfigurationKeeper:
         self._examine = examine
         self.ask = ask
         self.heard: HeardNodes | None = None
+        self.configs_differ: Callable[[], Awaitable[bool]] | None = None
         self._lock = ChangeLock()
         self.exclusion = ""
         """Why another server does not accept this server as a member; "" if no server has refused it."""
@@ -156,7 +157,9 @@ class ConfigurationKeeper:
                 check_confirmed(old)
             # Call `make` only under the lock: while a revision is installed, some files are old and some are new.
             files, why = await asyncio.to_thread(make, basis)
-            if old.number and old.files == basis.files == files and not old.confirm_s:
+            is_same = old.number and old.files == basis.files == files and not old.confirm_s
+            # A new revision replaces what some nodes have reloaded. That would come into force when the others fail.
+            if is_same and (is_late or not (self.configs_differ and await self.configs_differ())):
                 if is_late:
                     self._reload()
                 return Changed(old, old, ())

@@ -211,7 +211,8 @@ class ConfigurationApi(Part):
             nonlocal changes
             files, why = self._proposed(body, old, view)
             if confirm_s:
-                refuse_undo_of_address(*(parse_here(one, self._keeper.farm_toml) for one in (old.files, files)))
+                undone = self._keeper.newest().files  # Unlike `old`, an undo lacks what was only reloaded.
+                refuse_undo_of_address(*(parse_here(one, self._keeper.farm_toml) for one in (undone, files)))
             changes = self._changes(old.files, files) if files != old.files else ""
             return files, why
 

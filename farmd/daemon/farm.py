@@ -201,6 +201,13 @@ class LocalFarm:
             return [peer.id for peer in (await self._engine.report()).peers if peer.state not in SILENT]
         return []
 
+    async def configs_differ(self) -> bool:
+        """Whether the members that are not silent have loaded different configurations. False if that is unknown."""
+        with suppress(FarmError):
+            peers = (await self._engine.report()).peers
+            return len({peer.config_ids[0] for peer in peers if peer.config_ids and peer.state not in SILENT}) > 1
+        return False
+
     async def view(self) -> View | None:
         """The view; None if the engine does not answer, or if the view uses another configuration than this farmd."""
         with suppress(FarmError):

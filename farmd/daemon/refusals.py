@@ -238,5 +238,5 @@ def refuse_undo_of_address(before: FarmConfig, after: FarmConfig) -> None:
     """
     old = {member.id: set(member.addresses) for member in before.members}
     if moved := [one.name for one in after.members if not old.get(one.id, set()) <= set(one.addresses)]:
-        cause = f"it replaces an address of {' and '.join(moved)}, which an automatic undo might no longer find there"
-        raise Refused("this change", cause, "Change addresses with `farmctl apply`, without --confirm")
+        cause = f"its automatic undo would bring back an old address of {' and '.join(moved)}, which may be gone"
+        raise Refused("this change", cause, "First run `farmctl apply` with the new address, without --confirm")

@@ -56,6 +56,22 @@ def test_what_one_node_applies_is_in_force_on_all_and_no_client_notices(farm: Fa
     assert "root on node1" in ctl(farm, "node2", "history").stdout
 
 
+def test_an_apply_of_unchanged_files_replaces_what_another_node_has_reloaded(farm: Farm) -> None:
+    def is_pending() -> bool:
+        return any("is not in force" in one["text"] for one in farm.status("node1")["problems"])
+
+    with_port(farm, "node2", 8099)
+    assert ctl(farm, "node2", "reload").returncode == 0
+    farm.wait("node1 knows of it", is_pending, seconds=PATIENCE_S)
+
+    applied = ctl(farm, "node1", "apply")
+
+    assert applied.returncode == 0, applied.stderr
+    assert "port = 8099" not in file_of(farm, "node2").read_text()
+    farm.wait("no node offers it", lambda: not is_pending(), seconds=PATIENCE_S)
+    file_of(farm, "node2").with_name("farm.toml.edited").unlink()
+
+
 def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
     text = file_of(farm, "node1").read_text()
     rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "slow"'))

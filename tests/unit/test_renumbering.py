@@ -48,5 +48,5 @@ def test_a_change_that_undoes_itself_may_add_an_address_but_not_replace_one() ->
     me, *others = BEFORE.members
     old, new = me.addresses[0], me.addresses[0] + 20
     refuse_undo_of_address(BEFORE, replace(BEFORE, members=(replace(me, addresses=(old, new)), *others)))
-    with pytest.raises(Refused, match="it replaces an address of node1"):
+    with pytest.raises(Refused, match="an old address of node1"):
         refuse_undo_of_address(BEFORE, replace(BEFORE, members=(replace(me, addresses=(new,)), *others)))
