@@ -312,7 +312,7 @@ void inodes_free(struct mirror *fs);
 // times.c: modification times are sent at fsync and once a second
 void times_note(struct mirror *fs, struct inode *inode); // lists the inode, if the peer needs its time
 void times_send(struct mirror *fs, struct inode *inode); // only if the inode is listed
-// Sends the times of up to 65,536 inodes: more than programs can change between two calls, a second apart.
+// Sends the times of up to 65,536 listed inodes. The others stay listed.
 void times_send_all(struct mirror *fs);
 // The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time, and frees the
 // inode unless a child still refers to it.

@@ -44,7 +44,7 @@ class Cause(StrEnum):
     """The administrator named this node's files as the mirror's first content."""
     PROMOTED = "promoted"
     ALONE = "alone"
-    """A primary went on without its peer, or claimed a register that was lost or may name a given-up copy."""
+    """A node that was already primary was granted a new claim, for example to go on without its peer."""
     FORCED = "forced"
     """A forced claim began the generation: the administrator overruled the register, or promoted a half-synced copy.
 
