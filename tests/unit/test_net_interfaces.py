@@ -55,7 +55,7 @@ def test_an_interface_is_found_by_its_addresses(host: Namespace) -> None:
 
 def test_a_point_to_point_address_is_ours_not_the_peers(host: Namespace) -> None:
     assert [link.name for link in host.run(facts, [ip_address("10.1.9.1")])] == ["right"]
-    with pytest.raises(KernelError, match=r"address 10\.1\.9\.2: no interface"):
+    with pytest.raises(KernelError, match=r"address 10\.1\.9\.2: the server has no interface"):
         host.run(facts, [ip_address("10.1.9.2")])
 
 
