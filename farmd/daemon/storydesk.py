@@ -28,7 +28,7 @@ from farmd.daemon.server import Daemon
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, ProblemData, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList
-from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook
+from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
 from farmd.stories.sentence import LEFT, after_start, news, tell
@@ -215,6 +215,8 @@ class StoryDesk(Part):
                 began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
                 if began is None or began.module != module:
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
+                if has_gone_again(moments_of(self._config.me.name, self._during(began_ms, _now_ms()), self._names)):
+                    continue  # A server knows only its last start, and that may belong to a later story.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
                 await asyncio.to_thread(self._keep, await self._compose(draft))

@@ -179,6 +179,17 @@ class StoryBook:
         self._open.append(draft)
 
 
+def has_gone_again(moments: Iterable[Moment]) -> bool:
+    """Whether a node came back, and then left or failed. `moments` are those of one node, in order of time."""
+    back = set()
+    for one in moments:
+        if one.kind in ("member.joined", "member.ready"):
+            back.add(one.member)
+        elif one.kind in ("member.failed", "member.left") and one.member in back:
+            return True
+    return False
+
+
 def _awaited(draft: Draft, moment: Moment) -> str:
     """The new `Draft.awaits` after this event; "" if the event asks for no other."""
     if bool(draft.module) is not moment.kind.startswith("module."):

@@ -902,3 +902,19 @@ def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
     book, moments = hear("node1", late)
     assert tell(book.drafts[0], moments).text.endswith("so it served nobody for 7 s.")
     assert not list(book.due(utc_ms(late[0]["at"]) + QUIET_MS - 1)), "what the new farmd does about it is still to come"
+
+
+@pytest.mark.parametrize(("went", "came"), [("member.failed", "member.joined"), ("member.drained", "member.ready")])
+def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came: str) -> None:
+    events = [event(n, n * 9000, kind, member=1) for n, kind in enumerate([went, came, "member.left", "member.joined"])]
+    daemon = MagicMock()
+    daemon.events.since.return_value = events[:1]
+    desk = StoryDesk(farms.config(tmp_path), daemon, MagicMock())
+    told: StoryData = {**STORY, "id": "node1-0", "about": "node2", "nodes": ["node2"], "silent": ["node2"]}
+    told["ordered"] = False
+    desk._keep(told)
+    for heard, times in ((events[:2], 1), (events, 0)):
+        desk._compose = compose = AsyncMock(return_value=told)  # type: ignore[method-assign]
+        daemon.events.during.return_value = heard
+        asyncio.run(desk._hear_late("node2"))
+        assert compose.await_count == times
