@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import listed
 from farmd.cli.output import note, say, say_json, table, warn
 from farmd.cli.session import Session, verb, wait_until
@@ -52,7 +52,7 @@ def apply(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Undo the change after this time, unless you run `farmctl confirm`. Changed keys are not undone",
+            help="Undo the change after this time, unless you run `farmctl confirm`. New keys and addresses stay",
         ),
     ] = 0,
     alone: AloneOption = False,
@@ -69,7 +69,11 @@ def apply(
 def diff(session: Session, file: FileArgument = None) -> None:
     """Show what `farmctl apply` would change, and all mistakes."""
     answer = patient_client(session).compare_configuration(farm_toml=_text(file))
-    session.show(answer, answer.data["difference"] or "nothing would change")
+    others = [
+        f"{name} has loaded other files, which `farmctl apply` here replaces. See `farmctl --node {name} diff`"
+        for name in answer.data.get("differing", ())
+    ]
+    session.show(answer, "\n\n".join(filter(None, [answer.data["difference"], *others])) or "nothing would change")
 
 
 @verb(any_node=True)
@@ -96,15 +100,26 @@ def rollback(
 ) -> None:
     """Undo the last change of the configuration.
 
-    A second `farmctl rollback` brings the change back. To go further back, name a REVISION that `farmctl history`
-    shows. The keys, the servers and their addresses stay as they are now.
+    A second `farmctl rollback` brings an applied change back. To go further back, name a REVISION that `farmctl
+    history` shows. The keys, the servers and their addresses stay as they are now.
     """
-    if revision is None:  # `confirm` makes a revision, too, and changes nothing.
-        client = session.client()
-        numbers = [one["number"] for one in reversed(client.revisions().data["revisions"])]
-        last = next((one for one in numbers if client.revision(one).data["difference"]), 1)
-        revision = max(0, last - 1)
+    if revision is None:  # An order with a number is safe to repeat if its answer gets lost.
+        revision = _before_last_change(session.client().configuration().data)
     change(session, revision=revision, alone=alone)
+
+
+def _before_last_change(now: Mapping[str, Any]) -> int:
+    """The revision from before the last change that a person made. Refused if farmd has undone that change."""
+    from farmd.revisions.revision import confirmation_of
+
+    newest = now["revision"]
+    number = int(newest["number"])
+    if now.get("is_reloaded") and not newest["confirm_s"]:  # Going to an unconfirmed revision would keep it.
+        return number
+    if newest["is_undo"]:
+        step = "To go to another revision, name one that `farmctl history` shows"
+        raise Refused("rollback", f"{newest['why']}, so farmd has undone it already", step)
+    return max(0, number - (2 if newest["why"] == confirmation_of(number - 1) else 1))
 
 
 @verb(any_node=True)

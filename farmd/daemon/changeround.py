@@ -55,7 +55,7 @@ class ChangeRound:
         self.failures: list[str] = []
         """Why servers that had granted their lock did not take the revision."""
 
-    async def get_majority(self, old: Revision, heard: HeardNodes | None) -> set[NodeId]:
+    async def get_majority(self, old: Revision, heard: HeardNodes) -> set[NodeId]:
         """Get the locks for replacing `old`, and return the servers that granted theirs.
 
         Raises a FarmError if a server refuses, or if the change needs a majority and has none.

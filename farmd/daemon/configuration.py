@@ -13,7 +13,7 @@ import random
 import ssl
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.durable import replace_file
-from farmd.base.errors import FarmError, writing
+from farmd.base.errors import FarmError, Refused, writing
 from farmd.cluster.engine.configstore import ConfigStore
 from farmd.cluster.engine.fingerprint import check_change
 from farmd.config import farmfile
@@ -34,12 +34,14 @@ from farmd.daemon.misfits import raise_if_new, refuse_former_mirrors
 from farmd.daemon.part import TellEvent
 from farmd.daemon.thirdvote import try_store
 from farmd.joining import farmtext
+from farmd.model.nodes import NodeId
+from farmd.model.view import ConfigId
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.changelock import ChangeLock, check_confirmed, check_taken, overtaken
 from farmd.revisions.files import ClusterFiles, shared
-from farmd.revisions.revision import Revision, RevisionRank, later, revision_zero
+from farmd.revisions.revision import Revision, RevisionRank, confirmation_of, later, revision_zero
 
 _ASK_S = 10.0
 """Seconds between asking another server whether it has a newer revision."""
@@ -52,6 +54,10 @@ _OTHER_ADDRESS = 64
 
 MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 """Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
+
+
+async def _nobody() -> Mapping[NodeId, ConfigId | None]:
+    return {}
 
 
 class Changed(NamedTuple):
@@ -91,8 +97,7 @@ class ConfigurationKeeper:
         self._reload = reload
         self._examine = examine
         self.ask = ask
-        self.heard: HeardNodes | None = None
-        self.configs_differ: Callable[[], Awaitable[bool]] | None = None
+        self.heard: HeardNodes = _nobody
         self._lock = ChangeLock()
         self.exclusion = ""
         """Why another server does not accept this server as a member; "" if no server has refused it."""
@@ -159,10 +164,11 @@ class ConfigurationKeeper:
             files, why = await asyncio.to_thread(make, basis)
             is_same = old.number and old.files == basis.files == files and not old.confirm_s
             # A new revision replaces what some nodes have reloaded. That would come into force when the others fail.
-            if is_same and (is_late or not (self.configs_differ and await self.configs_differ())):
+            if is_same and (is_late or len({*(await self.heard()).values()} - {None}) <= 1):
                 if is_late:
                     self._reload()
                 return Changed(old, old, ())
+            await asyncio.to_thread(self._check_in_time, old, why)
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
             before, after = await self._check_step(basis.files, files, alone=alone)
@@ -174,6 +180,7 @@ class ConfigurationKeeper:
                 check_content(after, agreed, content)
                 if not alone:
                     check_new_pairs(before, after, agreed)
+                await asyncio.to_thread(self._check_in_time, old, why)  # Silent servers make the locks take long.
                 if not is_trial:
                     await servers.spread(agreed, content, self._take)
             except FarmError:
@@ -331,6 +338,12 @@ class ConfigurationKeeper:
             await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
             await asyncio.to_thread(check_roll, before, after, ConfigStore(self._state_dir))
         return before, after
+
+    def _check_in_time(self, old: Revision, why: str) -> None:
+        """Refused if the change `why` confirms `old` too late. Other servers may have undone `old` already."""
+        if why == confirmation_of(old.number) and (self.confirm_left_s() or 0) < 0:
+            cause = f"the {old.confirm_s} s for confirming revision {old.number} are over, so farmd undoes it"
+            raise Refused("the change", cause, f"To have it again, run `farmctl rollback {old.number}`")
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
         """Raises a FarmError if this server could not use `files`.

@@ -15,23 +15,22 @@ from starlette.requests import Request
 from farmd.base.errors import BadRequest, FarmError, KernelError, Refused, writing
 from farmd.base.phrases import listed
 from farmd.cluster.engine.configstore import ConfigStore
-from farmd.cluster.engine.fingerprint import check_change, needing_new_engine
+from farmd.cluster.engine.fingerprint import check_change
 from farmd.cluster.protocol.binary import read_roll
-from farmd.config.farmconfig import FarmConfig, given_up
+from farmd.config.farmconfig import FarmConfig
 from farmd.config.storeplace import part_of
 from farmd.daemon import packages
 from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE
+from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.filechanges import MODULE_TOML, back_to, with_module, without_weights
 from farmd.daemon.inforce import check_attachment, check_key, check_node_table, check_numbers, check_roles, parse_here
 from farmd.daemon.mirrorcontent import MirrorContent
-from farmd.daemon.misfits import delivery_warning, services_warning
 from farmd.daemon.part import ApiPath, Part, PartStatus
-from farmd.daemon.refusals import refuse_dark_weights, refuse_undo_of_address
-from farmd.daemon.voterchange import too_few_votes
+from farmd.daemon.refusals import refuse_dark_weights
 from farmd.host import claims, interfaces
-from farmd.joining import certificates, farmtext, founding
+from farmd.joining import certificates, farmtext
 from farmd.model.answers import Operation, ProblemData
 from farmd.model.callers import AccessRole
 from farmd.model.rules import Address
@@ -40,7 +39,7 @@ from farmd.revisions import folder, rekeying
 from farmd.revisions.changelock import check_confirmed, overtaken
 from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary
 from farmd.revisions.rekeying import KeyStep
-from farmd.revisions.revision import Revision, RevisionRank
+from farmd.revisions.revision import Revision, RevisionRank, confirmation_of
 
 _MOST_BYTES = 1 << 20
 _CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
@@ -110,8 +109,11 @@ class ConfigurationApi(Part):
             )
             problems.append(ProblemData(severity="error", text=text, next_step=step))
         for name in sorted(name for name, times in self._keeper.misnamed.items() if times > 1):
-            text = f"the server at {name}'s address says that it is another member"
-            step = f'Write name = "{name}" below [node] in its farm.toml, and restart farmd there'
+            text = f"the server at {name}'s address has a certificate for another address"
+            step = (
+                f"If {name}'s address has changed, compare `farmctl history` here and there: one server lacks that "
+                f'change. Otherwise write name = "{name}" below [node] in its farm.toml, and restart farmd there'
+            )
             problems.append(ProblemData(severity="error", text=text, next_step=step))
         behind = {self._config.me: await asyncio.to_thread(self._why_unfit)} | self._keeper.behind
         for member, why in behind.items():
@@ -142,6 +144,7 @@ class ConfigurationApi(Part):
         files = (await asyncio.to_thread(self._keeper.basis)).files
         about = await asyncio.to_thread(self._keeper.archive.summary, newest)
         known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        known["is_reloaded"] = files != newest.files
         known["confirm_left_s"] = await asyncio.to_thread(self._keeper.confirm_left_s)
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
@@ -210,10 +213,9 @@ class ConfigurationApi(Part):
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes
             files, why = self._proposed(body, old, view)
+            changes = self._changes(old.files, files, view) if files != old.files else ""
             if confirm_s:
-                undone = self._keeper.newest().files  # Unlike `old`, an undo lacks what was only reloaded.
-                refuse_undo_of_address(*(parse_here(one, self._keeper.farm_toml) for one in (undone, files)))
-            changes = self._changes(old.files, files) if files != old.files else ""
+                changes += undo_warning(self._keeper.newest().files, old.files, files, self._keeper.farm_toml)
             return files, why
 
         is_verdict = body.value("confirm", bool, default=False) or body.optional("revision", int) is not None
@@ -241,38 +243,32 @@ class ConfigurationApi(Part):
         newest = await asyncio.to_thread(self._keeper.basis)
         if body.values.keys() & {"remove", "module"} and body.values.keys().isdisjoint(_OF_MODULE):
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
-        files, why = await asyncio.to_thread(self._proposed, body, newest, await self._view())
+        view = await self._view()
+        files, why = await asyncio.to_thread(self._proposed, body, newest, view)
         if body.value("ask_all", bool, default=False):
             await self._keeper.change(lambda _: (files, why), self._config.me.name, is_trial=True)
-        changes = await asyncio.to_thread(self._changes, newest.files, files)
-        return _said(newest, "this is what would change", changes) | {"files": edited(newest.files, files)}
+        changes = await asyncio.to_thread(self._changes, newest.files, files, view)
+        more = {"files": edited(newest.files, files), "differing": await self._differing()}
+        return _said(newest, "this is what would change", changes) | more
+
+    async def _differing(self) -> list[str]:
+        """The other servers that have loaded a configuration that is neither in force nor this server's."""
+        loaded = await self._keeper.heard()
+        in_force = await asyncio.to_thread(ConfigStore(self._config.state_dir).in_force)
+        known = (None, in_force, loaded.get(self._config.me.id))
+        return [member.name for member in self._config.members if loaded.get(member.id) not in known]
 
     async def _examine(self, request: Request) -> Mapping[str, Any]:
         """What a packed module would do here."""
         body = await Body.read(request, {"module", "package", "macros"}, most_bytes=_MOST_BYTES)
         return await asyncio.to_thread(packages.examine, body, self._keeper.farm_toml)
 
-    def _changes(self, old: ClusterFiles, new: ClusterFiles) -> str:
+    def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
         after, before = (parse_here(files, self._keeper.farm_toml) for files in (new, old))
         check_change(before, after)
         check_numbers(before, after)
-        text = difference(old, new) + delivery_warning(before, after) + services_warning(before, after)
-        if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
-            text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
-        if again := needing_new_engine(before, after):
-            names = ", ".join(again)
-            text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
-        added = [vip for vip in after.vips if vip not in before.vips and after.filters]
-        if far := [str(vip) for vip in added if not founding.is_beside(vip)]:
-            text += f"\n\nThis server is in no network with {', '.join(far)}: clients need a router to reach it"
-        stay = {member.id for member in after.members}
-        if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:
-            text += f"\n\nThese nodes leave the farm at once, so their connections are reset: {', '.join(gone)}"
-            text += "\n`farmctl remove NODE` lets the connections end first"
-        if ended := given_up(before, after):
-            text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
-        return text
+        return difference(old, new) + warnings(before, after) + weights_warning(self._config, after, view)
 
     def _proposed(self, body: Body, newest: Revision, view: View | None) -> tuple[ClusterFiles, str]:
         """As `_wanted`, but refused if the farm would stop serving, or another host has the address of a new VIP."""
@@ -318,7 +314,7 @@ class ConfigurationApi(Part):
                 step = f"To have it again, run `farmctl rollback {newest.number - 1}`"
                 raise Refused("the change", f"{newest.why}, so farmd has undone it, except for new keys", step)
             case ["confirm"]:
-                return files, f"revision {newest.number} is confirmed"
+                return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
             case ["remove"]:
                 member = body.value("remove", str)
                 for module in parse_here(files, self._keeper.farm_toml).modules:

@@ -20,6 +20,7 @@ from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.applicationfence import ApplicationFence
 from farmd.daemon.backend import DaemonBackend
 from farmd.daemon.balancerfence import BalancerFence
+from farmd.daemon.changewarnings import warnings, weights_warning
 from farmd.daemon.clones import CloneWatch
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.connectionhistory import ConnectionHistory
@@ -195,18 +196,16 @@ class LocalFarm:
             return there
         return {member.id: 0 for member in self._config.members}
 
-    async def heard(self) -> list[NodeId]:
-        """The members that are not silent; an empty list if the engine does not answer."""
-        with suppress(FarmError):
-            return [peer.id for peer in (await self._engine.report()).peers if peer.state not in SILENT]
-        return []
-
-    async def configs_differ(self) -> bool:
-        """Whether the members that are not silent have loaded different configurations. False if that is unknown."""
+    async def heard(self) -> Mapping[NodeId, ConfigId | None]:
+        """See `HeardNodes`. Empty if the engine does not answer."""
         with suppress(FarmError):
             peers = (await self._engine.report()).peers
-            return len({peer.config_ids[0] for peer in peers if peer.config_ids and peer.state not in SILENT}) > 1
-        return False
+            return {peer.id: next(iter(peer.config_ids), None) for peer in peers if peer.state not in SILENT}
+        return {}
+
+    def warnings(self, edited: FarmConfig, view: View | None) -> str:
+        """What `farmctl apply` would warn of for the configuration `edited`."""
+        return warnings(self._config, edited) + weights_warning(self._config, edited, view)
 
     async def view(self) -> View | None:
         """The view; None if the engine does not answer, or if the view uses another configuration than this farmd."""

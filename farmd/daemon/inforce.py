@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -168,7 +168,7 @@ def after_undo(config: FarmConfig) -> FarmConfig | None:
     newest = archive.newest()
     if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
         with suppress(FarmError):
-            return parse_here(before.files, config.path)
+            return parse_here(newest.revision.taken_back(before).files, config.path)
     return None
 
 
@@ -312,11 +312,9 @@ def check_key(config: FarmConfig, new: ClusterFiles, known: Iterable[ClusterFile
         raise Refused(str(config.key_file), cause, KEY_BACK)
 
 
-async def check_agreed(
-    before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes | None
-) -> None:
+async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes) -> None:
     """Refused if the change needs more servers than those that agreed, though these are a majority."""
-    there = set(await heard() if heard else ())
+    there = set(await heard())
     _check_voters(before, after, agreed, there)
     if not (again := needing_new_engine(before, after)):
         return
@@ -363,17 +361,17 @@ async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> Config
         return None  # The engine hangs or does not understand us; the supervisor replaces it.
 
 
-HeardNodes = Callable[[], Awaitable[Collection[NodeId]]]
-"""Returns the members whose heartbeats come."""
+HeardNodes = Callable[[], Awaitable[Mapping[NodeId, ConfigId | None]]]
+"""Returns the members whose heartbeats come, each with the configuration that it has loaded last, if that is known."""
 
 
 async def check_reached(
-    config: FarmConfig, asked: Collection[Member], agreed: Collection[NodeId], heard: HeardNodes | None
+    config: FarmConfig, asked: Collection[Member], agreed: Collection[NodeId], heard: HeardNodes
 ) -> None:
     """Refused unless a majority of the voters has agreed. If enough of them run, `--alone` would be bad advice."""
     if has_majority(config.voters, agreed):
         return
-    there = {*agreed, *(await heard() if heard else ())}
+    there = {*agreed, *(await heard())}
     mute = [one for one in asked if one.id in there - set(agreed)]
     if has_majority(config.voters, {*agreed, *(one.id for one in mute)}):
         raise only_heard("the configuration", [one.name for one in mute])

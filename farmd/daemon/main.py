@@ -169,7 +169,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
         keeper.reloaded = reloaded(configs, keeper.archive, files)
-        keeper.heard, keeper.configs_differ = daemon.farm.heard, daemon.farm.configs_differ
+        keeper.heard = daemon.farm.heard
     daemon.add(ConfigurationApi(keeper, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view))
     _run(daemon, lambda: _clear_host(newest.config))
 

@@ -229,14 +229,3 @@ def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other
         if member.name in gone:
             cause = f"{member.name} would leave the farm to get the number {member.id}, and {harm}"
             raise Refused("this change", cause, f"Write the old number again, or {other_way}")
-
-
-def refuse_undo_of_address(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if a change that undoes itself without a confirmation replaces a member's address.
-
-    Otherwise: 1. a person deletes the old address from that server; 2. the undo puts it in force, and splits the farm.
-    """
-    old = {member.id: set(member.addresses) for member in before.members}
-    if moved := [one.name for one in after.members if not old.get(one.id, set()) <= set(one.addresses)]:
-        cause = f"its automatic undo would bring back an old address of {' and '.join(moved)}, which may be gone"
-        raise Refused("this change", cause, "First run `farmctl apply` with the new address, without --confirm")

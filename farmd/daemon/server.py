@@ -101,15 +101,21 @@ class Daemon:
         self.is_stopped = True
         self._stop.set()
 
-    async def reload_edit(self) -> None:
-        """`reload` for files that were edited on this server. Such files get more checks than a revision does."""
+    async def reload_edit(self) -> str:
+        """`reload` for files that were edited on this server, with more checks than a revision. Returns warnings."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
         for fault in () if self.farm is None else await self.farm.edit_faults(self._config_path):
             self.tell("config.rejected", str(fault))
             raise fault
-        self.reload(None if self.farm is None else await self.farm.peers(), await self.view())
+        view, warned = await self.view(), ""
+        if self.farm is not None:
+            with suppress(FarmError):  # `reload` reports a mistake in the files.
+                edited = await asyncio.to_thread(farmfile.load, self._config_path)
+                warned = await asyncio.to_thread(self.farm.warnings, edited, view)
+        self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
+        return warned
 
     def edits_aside(self) -> list[Path]:
         """Edits that a reload does not read, though the person who orders it may mean them."""

@@ -46,15 +46,16 @@ class ServerBackend:
 
         `accepted` is False if farmd has put an edit aside.
         """
-        await self._daemon.reload_edit()
+        warned = await self._daemon.reload_edit()
         lost = [
             f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
             f"`farmctl events` says why. If you mean that edit, copy it back and reload again; otherwise delete it"
             for kept in self._daemon.edits_aside()
         ]
-        valid = "farm.toml is valid; what nodes must agree on is in force when all of them have it"
+        valid = f"farm.toml is valid; what nodes must agree on is in force when all of them have it{warned}"
         return Operation(
-            accepted=not lost, text=". ".join([*lost, "The files that are in place were reloaded"]) if lost else valid
+            accepted=not lost,
+            text=". ".join([*lost, f"The files that are in place were reloaded{warned}"]) if lost else valid,
         )
 
     async def status(self) -> FarmStatus:

@@ -195,7 +195,8 @@ def _configuration_problems(config: FarmConfig, report: EngineReport, local: Loc
         yield ProblemData(
             severity="error",
             text=f"{me.name} has a different configuration than the one in force: it takes no new clients",
-            next_step=f"Copy farm.toml and the key file from {havers or 'a node that serves'}, run `farmctl reload`",
+            next_step=f"Copy farm.toml and the key file from {havers or 'a node that serves'}, "
+            "but keep this server's own [node] table. Then run `farmctl reload`",
         )
         return
     away = {peer.id for peer in report.peers if peer.state in (MemberState.FAILED, MemberState.LEFT)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import base64
 import difflib
+import json
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from farmd.config.storeplace import CREDENTIALS
+from farmd.config.tomltext import tables
 
 _OWN_TABLE = re.compile(r"(?ms)^\[node\][^\n]*\n.*?(?=^\s*\[|\Z)")
 
@@ -40,6 +42,10 @@ class ClusterFiles:
     def with_those_of(self, earlier: ClusterFiles) -> ClusterFiles:
         """The `earlier` files with the present keys, because a removed server knows the old keys."""
         return replace(earlier, keys=self.keys)
+
+    def undone_to(self, earlier: ClusterFiles) -> ClusterFiles:
+        """As `with_those_of`, and members keep their present addresses: a person may have deleted the old ones."""
+        return replace(self.with_those_of(earlier), farm_toml=_with_addresses_of(earlier.farm_toml, self.farm_toml))
 
     def encode(self) -> dict[str, Any]:
         """As plain JSON values, secrets included."""
@@ -129,3 +135,18 @@ def _inside(path: str) -> str:
     if len(parts) < 2 or path.startswith(("/", ".")) or ".." in parts or "\0" in path:
         raise ValueError(f"{path!r} is not a path of a module's file")
     return path
+
+
+def _with_addresses_of(text: str, now: str) -> str:
+    """The farm.toml `text` with the addresses that its members have in `now`, also under another name or number."""
+    present, moved = tables(now).get("member", ()), {}
+    for old in tables(text).get("member", ()):
+        same = (one for key in ("name", "number") for one in present if key in old and one.get(key) == old[key])
+        if (addresses := next(same, old)["addresses"]) != old["addresses"]:
+            moved[old["addresses"][0]] = addresses
+
+    def move(found: re.Match[str]) -> str:
+        new = next((moved[word] for word in re.split("[\"']", found[2]) if word in moved), None)
+        return found[0] if new is None else found[1] + json.dumps(new)
+
+    return re.sub(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""", move, text)

@@ -66,7 +66,7 @@ class Revision:
         `before` is the revision that this one `follows`.
         """
         why = f"nobody confirmed revision {self.number} within {self.confirm_s} s"
-        files = self.files.with_those_of(before.files)
+        files = self.files.undone_to(before.files)
         return Revision(self.number + 1, self.made_at, self.made_by, why, files, follows=self.rank.digest, is_undo=True)
 
     def pack(self) -> str:
@@ -97,6 +97,11 @@ class Revision:
     def summary(self) -> dict[str, Any]:
         """What people may see of it in a list."""
         return {name: getattr(self, name) for name in _ABOUT}
+
+
+def confirmation_of(number: int) -> str:
+    """`Revision.why` of the revision that confirms revision `number`. A confirmation is recognized by this text."""
+    return f"revision {number} is confirmed"
 
 
 def later(made_at: str) -> str:

@@ -133,6 +133,8 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
     before = file_of(farm, "node1").read_text()
     reload_with(8004)
     file_of(farm, "node1").write_text(before)
+    assert "Nobody will serve this any more" in ctl(farm, "node1", "reload").stdout
+    farm.wait("diff says so", lambda: "node1 has loaded" in ctl(farm, "node2", "diff").stdout, seconds=PATIENCE_S)
     assert "-port = 8004" in ctl(farm, "node1", "apply").stderr
     wait_for(8004, is_there=False)
 

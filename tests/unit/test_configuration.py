@@ -780,7 +780,7 @@ def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster: Clust
         return [problem["text"] for problem in (await api.show()).problems]
 
     assert [asyncio.run(told(ask)) for ask in (refuse, deliver, refuse)] == [[], [], []]
-    assert asyncio.run(told(refuse)) == ["the server at node1's address says that it is another member"]
+    assert asyncio.run(told(refuse)) == ["the server at node1's address has a certificate for another address"]
 
 
 def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

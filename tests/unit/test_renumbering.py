@@ -11,7 +11,6 @@ from farmd.base.errors import Refused
 from farmd.config.configid import agreed_text, with_agreed
 from farmd.config.farmconfig import FarmConfig
 from farmd.daemon.inforce import check_members, check_numbers
-from farmd.daemon.refusals import refuse_undo_of_address
 from farmd.model.nodes import NodeId
 from tests.unit import farms
 
@@ -42,11 +41,3 @@ def test_a_server_may_get_a_free_number_or_a_new_name() -> None:
     renamed = replace(BEFORE, me=me, members=(me, *BEFORE.members[1:]))
     check_numbers(BEFORE, renamed)
     assert with_agreed(renamed, agreed_text(BEFORE)).me == BEFORE.me
-
-
-def test_a_change_that_undoes_itself_may_add_an_address_but_not_replace_one() -> None:
-    me, *others = BEFORE.members
-    old, new = me.addresses[0], me.addresses[0] + 20
-    refuse_undo_of_address(BEFORE, replace(BEFORE, members=(replace(me, addresses=(old, new)), *others)))
-    with pytest.raises(Refused, match="an old address of node1"):
-        refuse_undo_of_address(BEFORE, replace(BEFORE, members=(replace(me, addresses=(new,)), *others)))

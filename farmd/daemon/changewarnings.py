@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a change of the configuration does beyond its text. Each warning begins with an empty line; "" means none."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from farmd.base.errors import ConfigError, Refused
+from farmd.cluster.engine.fingerprint import needing_new_engine
+from farmd.config.farmconfig import FarmConfig, given_up
+from farmd.daemon.inforce import parse_here
+from farmd.daemon.misfits import delivery_warning, services_warning
+from farmd.daemon.voterchange import too_few_votes
+from farmd.joining import founding
+from farmd.model.view import View
+from farmd.revisions.files import ClusterFiles
+
+
+def warnings(before: FarmConfig, after: FarmConfig) -> str:
+    """The warnings that `farmctl diff`, `apply` and `reload` share."""
+    text = delivery_warning(before, after) + services_warning(before, after)
+    if (few := too_few_votes(after)) and few["order"] == "voters" and few != too_few_votes(before):
+        text += f"\n\nWarning: {few['text']}\n{few['next_step']}"
+    if again := needing_new_engine(before, after):
+        names = ", ".join(again)
+        text += f"\n\nThese nodes leave the farm and join again, so their connections are reset: {names}"
+    added = [vip for vip in after.vips if vip not in before.vips and after.filters]
+    if far := [str(vip) for vip in added if not founding.is_beside(vip)]:
+        text += f"\n\nThis server is in no network with {', '.join(far)}: clients need a router to reach it"
+    stay = {member.id for member in after.members}
+    if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:
+        text += f"\n\nThese nodes leave the farm at once, so their connections are reset: {', '.join(gone)}"
+        text += "\n`farmctl remove NODE` lets the connections end first"
+    if ended := given_up(before, after):
+        text += f"\n\nNobody will serve this any more, and its connections end: {', '.join(ended)}"
+    return text
+
+
+def weights_warning(now: FarmConfig, after: FarmConfig, view: View | None) -> str:
+    """Names the weights that only `view` has, and that `after` replaces. `view` uses the configuration `now`."""
+    if view is None:
+        return ""
+    wanted = {group.name: after.weights[group.index] for group in after.groups}
+    orders = ""
+    for group in (one for one in now.groups if one.name not in now.single):
+        for node in now.nodes:
+            written, weight = now.weights[group.index].get(node.id, 0), view.weights[group.index][node.id]
+            if written not in (weight, wanted.get(group.name, {}).get(node.id)):
+                orders += f"\n  farmctl weight {node.name} {weight} --group {group.name}"
+    return (
+        orders and f"\n\nThis replaces weights that no file has, so no undo restores them. To have them again:{orders}"
+    )
+
+
+def undo_warning(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> str:
+    """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision.
+
+    Refused if the addresses that stay make the undo invalid.
+    """
+    text = ""
+    if (undone := new.undone_to(applied)).farm_toml != applied.farm_toml:
+        try:
+            parse_here(undone, farm_toml)
+        except ConfigError as error:
+            cause = f"its undo keeps the new addresses, and would not be valid: {error.cause}"
+            raise Refused("this change", cause, "First apply only the new addresses") from error
+        text += "\n\nThe servers keep their new addresses, also if nobody confirms this change"
+    if basis != applied:
+        text += "\n\nIf nobody confirms this change, farmd also undoes what was only reloaded before it"
+    return text

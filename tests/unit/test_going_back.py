@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `farmctl rollback` and the timed undo go back to, and what people are told before."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from farmd.base.errors import Refused
+from farmd.cli.configuration import _before_last_change
+from farmd.daemon.apirequest import Body
+from farmd.daemon.changewarnings import undo_warning, weights_warning
+from farmd.model.nodes import NodeId
+from tests.unit import farms
+from tests.unit.test_configuration import Cluster, api_of
+
+
+@pytest.fixture
+def waiting(tmp_path: Path) -> Cluster:
+    """Revision 2 waits for its confirmation."""
+    made = Cluster(tmp_path)
+    for vip, confirm_s in (("192.0.2.101", 0), ("192.0.2.102", 60)):
+        asyncio.run(made.change("node0", made.with_vip("node0", vip), "ops", "a test", confirm_s=confirm_s))
+    return made
+
+
+def target(cluster: Cluster) -> int:
+    return _before_last_change(asyncio.run(api_of(cluster.keepers["node0"])._current(Mock())))
+
+
+def confirm(cluster: Cluster) -> None:
+    keeper = cluster.keepers["node0"]
+    asyncio.run(keeper.change(lambda old: api_of(keeper)._wanted(Body({"confirm": True}), old), "ops", is_verdict=True))
+
+
+def reload(cluster: Cluster) -> None:
+    keeper = cluster.keepers["node0"]
+    keeper.reloaded = {keeper.newest().rank: cluster.with_vip("node0", "192.0.2.103")}
+
+
+def test_a_rollback_after_an_undo_takes_back_only_a_reload(waiting: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("farmd.daemon.configuration.time.time", lambda: 4e9)
+    asyncio.run(waiting.catch_up())
+    with pytest.raises(Refused, match="farmd has undone it already"):
+        target(waiting)
+    reload(waiting)
+    assert target(waiting) == 3
+
+
+def test_a_rollback_takes_a_change_back_before_and_after_its_confirmation(waiting: Cluster) -> None:
+    reload(waiting)
+    assert target(waiting) == 1
+    confirm(waiting)
+    assert target(waiting) == 1
+
+
+def test_a_confirmation_fails_if_its_locks_come_too_late(waiting: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    deliver = waiting.deliver
+
+    async def slowly(*question: Any) -> Any:
+        monkeypatch.setattr("farmd.daemon.configuration.time.time", lambda: 4e9)
+        return await deliver(*question)
+
+    monkeypatch.setattr(waiting, "deliver", slowly)
+    with pytest.raises(Refused, match="the 60 s for confirming revision 2 are over"):
+        confirm(waiting)
+    assert [one.newest().number for one in waiting.keepers.values()] == [2, 2, 2]
+
+
+@pytest.mark.parametrize("more", [("node1", "web1"), ("number = 1", "number = 7"), ("2.100", "2.200")])
+@pytest.mark.parametrize("indent", ["", "  "])
+def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tuple[str, str], indent: str) -> None:
+    keeper = Cluster(tmp_path).keepers["node0"]
+    old = keeper.newest()
+    old = replace(old, files=replace(old.files, farm_toml=old.files.farm_toml.replace("addr", f"{indent}addr")))
+    moved = old.files.farm_toml.replace("192.0.2.12", "192.0.2.22")
+    new = old.next(replace(old.files, farm_toml=moved.replace(*more)), "", "ops", "a test", 60)
+    assert new.taken_back(old).files.farm_toml == moved
+    assert "keep their new addresses" in undo_warning(old.files, old.files, new.files, keeper.farm_toml)
+
+
+def test_diff_names_a_server_that_has_loaded_other_files(tmp_path: Path) -> None:
+    keeper = Cluster(tmp_path).keepers["node0"]
+    keeper.heard = AsyncMock(return_value={0: 7, 1: 8, 2: None})
+    assert asyncio.run(api_of(keeper)._differing()) == ["node1"]
+
+
+def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
+    now = farms.config()
+    after = replace(now, weights=({**now.weights[0], NodeId(0): 50, NodeId(2): 50}, *now.weights[1:]))
+    view = Mock(weights=[{**one, 0: 7, 1: 7} for one in now.weights])
+    assert weights_warning(now, after, view).splitlines()[3:] == ["  farmctl weight node1 7 --group default"]
