@@ -298,6 +298,8 @@ class MirrorModule:
         try:
             # The application has ended: another process with open files there must not keep the module from serving.
             body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
+            if verb is MirrorVerb.PROMOTE:
+                body = {"by_itself": True}
             await self._mirrors.order(self._mirror.name, verb, body)
         except FarmError as error:
             refusal = Obstacle(error.cause, step_after_refusal(self._mirror.name, error))

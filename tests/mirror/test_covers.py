@@ -109,7 +109,8 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
             "asking, too", lambda status: "Promote the peer (10.93.0.1) to keep what they wrote" in status["why"], 20
         )
 
-        nodes.nodes[chosen].ctl("promote")
+        assert "would be lost" in nodes.two.ctl("promote", code=8)["stderr"]
+        nodes.nodes[chosen].ctl("promote", "--accept", "stale" if chosen else "nothing")
         equal(nodes)
         assert any("this discards" in event["text"] for event in nodes.two.status()["events"]) == bool(chosen)
         assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]

@@ -435,6 +435,50 @@ def test_a_newer_node_warns_that_its_promotion_discards_what_programs_wrote_to_t
     assert "Promoting this node discards what programs wrote on node 2" in node.status().why
 
 
+def _beside(peer: Hello, record: MirrorRecord = RECORD, *, is_touched: bool = False) -> MirrorCore:
+    node = _node(record)
+    if is_touched:
+        node.handle(0, CopyTouched("/data"))
+    for event in (PeerConnected(1), PeerSaid(1, peer)):
+        node.handle(0, event)
+    return node
+
+
+NEWER = replace(RECORD, generation=G2, history=(_era(G1), _era(G2)))
+
+
+def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_nothing_else() -> None:
+    assert _beside(PEER, NEWER, is_touched=True).status().why.endswith("Promote this node: its copy is the newer one")
+    stale = _beside(replace(PEER, generation=G2, history=NEWER.history), is_touched=True)
+    assert "Promoting node 2 discards what programs wrote on this node" in stale.status().why
+
+
+@pytest.mark.parametrize(
+    ("record", "is_touched", "step"),
+    [(RECORD, False, "Promote node 2 to keep"), (RECORD, True, "Find out where"), (NEWER, True, "save that copy")],
+)
+def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_copy(
+    record: MirrorRecord, is_touched: bool, step: str
+) -> None:
+    node = _beside(replace(PEER, touched=True), record, is_touched=is_touched)
+    assert step in _refusal(node.handle(0, Ordered(Promote())))
+    node.handle(0, PeerLost(1))
+    assert "wrote on node 2 would be lost" in _refusal(node.handle(0, Ordered(Promote())))
+    assert ClaimRegister in _kinds(node.handle(0, Ordered(Promote(Accept.STALE))))
+
+
+@pytest.mark.parametrize("last", [ONE, TWO])
+def test_beside_a_touched_copy_a_module_starts_by_itself_only_on_its_last_primary(last: NodeId) -> None:
+    history = (_era(G1, last),)
+    node = _beside(replace(PEER, touched=True, history=history), replace(RECORD, history=history))
+    assert (ClaimRegister in _kinds(node.handle(0, Ordered(Promote(by_person=False))))) == (last == ONE)
+
+
+def test_a_secondary_that_was_uncovered_does_not_keep_the_only_consistent_copy_from_serving() -> None:
+    node = _beside(replace(PEER, touched=True, consistent=False))
+    assert ClaimRegister in _kinds(node.handle(0, Ordered(Promote())))
+
+
 def _resyncs(commands: list[Command]) -> bool:
     return BecomeTarget in _said(commands)
 

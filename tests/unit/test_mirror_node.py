@@ -847,19 +847,6 @@ def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
-@pytest.mark.parametrize(("newer", "offers_the_peer"), [("this", False), ("neither", True)])
-def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_nothing_else(
-    monkeypatch: pytest.MonkeyPatch, newer: str, offers_the_peer: bool
-) -> None:
-    monkeypatch.setattr(nodestatus, "why_unwritable", lambda *_: "")
-    agent = MagicMock(journal=MagicMock(is_untrusted=False, bypassed="/srv/db"))
-    agent.resync.last_verify.doubts_this_copy.return_value = False
-    agent.core.status().newer = newer
-
-    agent.peer.hello.touched = False
-    assert ("to discard it" in str(nodestatus._doubt(agent))) == offers_the_peer
-
-
 def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come(tmp_path: Path) -> None:
     async def run() -> None:
         agent = _agent(tmp_path)

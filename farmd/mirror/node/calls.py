@@ -226,7 +226,7 @@ class AgentCalls:
                 if word not in Accept.__members__:
                     known = ", ".join(each.word for each in Accept)
                     raise BadRequest("accept", f"there is no {word.lower()!r}", f"Give one of {known}")
-                return Promote(Accept[word])
+                return Promote(Accept[word], by_person=not body.get("by_itself"))
             case "demote" | "swap" | "stop":
                 # `force` means two things: do not wait for programs, and go on although the disk hangs.
                 # With `lossless`, which a module's swap and demote set, and `_hand_over`, it means only the first.

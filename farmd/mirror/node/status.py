@@ -18,7 +18,7 @@ from farmd.mirror.node.disk import is_image_full, why_unwritable
 from farmd.mirror.node.hangingdisk import HANDOVER_PEER_TIMEOUTS, HANG_PEER_TIMEOUTS
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.mirror.protocol.status import BOTH_TOUCHED, MirrorStatus, discard_warning
+from farmd.mirror.protocol.status import MirrorStatus
 from farmd.mirror.resync.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
@@ -120,8 +120,6 @@ def _why(agent: Agent, status: MirrorStatus) -> str:
             return f"nobody is primary; promote node {status.record.history[-1].node}, which was primary last"
         return status.why + _snapshot_text(agent, status.phase)
     cause, step = doubt
-    if status.newer == "peer" and agent.journal.bypassed:
-        return f"{status.why}. Also, {cause}. {discard_warning('this node', f'node {agent.config.other}')}"
     if not status.connected or status.newer == "peer":
         return f"{status.why}. Also, {cause}"
     return f"nobody is primary; {cause}. {step}"
@@ -138,14 +136,6 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
         return "the disk of this copy has failed a read or a write", step
     if agent.resync.last_verify.doubts_this_copy(agent.core.record.history):
         return f"the last verify found that this copy differs from that of {peer}", _how_to_choose(agent)
-    if path := agent.journal.bypassed:
-        step = f"Promote this node to keep what they wrote, or {peer} to discard it"
-        is_newer = agent.core.status().newer == "this"
-        if agent.peer.hello is not None and agent.peer.hello.touched:
-            path, step = "both copies", discard_warning(peer, "this node") if is_newer else BOTH_TOUCHED
-        elif is_newer:
-            step = "Promote this node: its copy is the newer one"
-        return f"programs may have worked in {path} without the mirror", step
     if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
         return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
     if agent.failover.is_peer_copy_unwritable and not agent.hanging_disk:

@@ -93,7 +93,19 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
     if order.accept >= Accept.STALE:
         return None
     refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
-    return refusal or (refusals.differs(state) if order.differs else None)
+    return refusal or (refusals.differs(state) if order.differs else _refusal_for_touched_peer(state, order))
+
+
+def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | None:
+    """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
+
+    A module starts again by itself on its last primary: a stray write on the standby must not keep it down.
+    A stale copy gets the arbiter's refusal instead, which names the certain loss.
+    """
+    if state.touched_peer is None or state.newer_peer is not None:
+        return None
+    is_restart = not order.by_person and state.record.history[-1].node == state.settings.me
+    return None if is_restart else refusals.peer_touched(state)
 
 
 def _refusal_by_own_register(state: MirrorState) -> Refused | None:

@@ -34,6 +34,8 @@ class Promote:
     restores the copy from the snapshot first."""
     differs: bool = False
     """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
+    by_person: bool = True
+    """False: farmd starts a module by itself. See `execution._refusal_for_touched_peer`."""
 
 
 @dataclass(frozen=True, slots=True)

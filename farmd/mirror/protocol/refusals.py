@@ -133,6 +133,38 @@ def differs(state: MirrorState) -> Refused:
     )
 
 
+def peer_touched(state: MirrorState) -> Refused:
+    """Programs may have written to the peer's copy without the mirror."""
+    cause, step = touched_advice(state)
+    return Refused(
+        "promote",
+        f"{cause}. All that they wrote on {state.peer_name} would be lost, such as a database's commits",
+        f"{step}. Only if you give up those writes, promote this node",
+        Accept.STALE.word,
+    )
+
+
+def touched_advice(state: MirrorState) -> tuple[str, str]:
+    """Which copy programs may have changed without the mirror, and how to keep their writes. Also for the status."""
+    peer, is_both = state.peer_name, state.is_touched and state.touched_peer is not None
+    touched, other = (peer, "this node") if state.touched_peer else ("this node", peer)
+    cause = f"programs may have worked in {'both copies' if is_both else f'the copy of {touched}'} without the mirror"
+    if state.peer_hello is None:
+        return cause, f"Start {peer}, which may also have newer data. `status` then says how to keep what they wrote"
+    if state.newer_peer or state.has_stale_peer:
+        stale, newer = ("this node", peer) if state.newer_peer else (peer, "this node")
+        if not is_both and touched == newer:
+            return cause, f"Promote {newer}: its copy is the newer one"
+        return cause, (
+            f"Promoting {newer} discards what programs wrote on {stale}, whose copy is stale. "
+            "If the application has run there, first save that copy; `farmctl mirror status` there names its path"
+        )
+    if is_both:
+        step = "Find out where the application has run, and promote that node with --accept stale"
+        return cause, f"{step}: that discards the other copy's changes"
+    return cause, f"Promote {touched} to keep what they wrote, or {other} to discard it"
+
+
 def blank(state: MirrorState) -> Refused:
     """This copy is new, or was given up."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:

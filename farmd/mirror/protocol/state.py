@@ -239,6 +239,12 @@ class MirrorState:
         return theirs if theirs is not None and knows(theirs.history[:-1], self.record.generation) else None
 
     @property
+    def touched_peer(self) -> Hello | None:
+        """The peer's last `Hello`, if programs may have changed its consistent copy without the mirror."""
+        theirs = self.peer_hello or self.earlier_hello
+        return theirs if theirs is not None and theirs.touched and theirs.consistent else None
+
+    @property
     def has_stale_peer(self) -> bool:
         """The peer is connected, and this copy has a later generation of the peer's data."""
         return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)

@@ -11,11 +11,9 @@ from farmd.mirror.protocol.generation import BLANK, History, Relation, newer
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.orders import Promote
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_the_disk, restored
+from farmd.mirror.protocol.refusals import GIVE_UP, denied, half_synced, mend_the_disk, restored, touched_advice
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-
-BOTH_TOUCHED = "Find out where the application has run, and promote that node: that discards the other copy's changes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,12 +103,13 @@ def _why(state: MirrorState) -> str:
         return _why_half_synced(state)
     if not state.record.consistent:
         return f"this copy is new or was given up, so its files do not count; {_how_to_fill(state)}"
+    also = f". Also, {touched_advice(state)[0]}" if state.is_touched or state.touched_peer else ""
     if state.session is None and (state.newer_peer or state.is_restored):
-        return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs"
+        return f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}"
     if state.session is None:
         return (
             f"{peer} is not connected; this copy is consistent, but may be old. Start {peer}, unless it "
-            "runs. Only if it is down and stays down, promote this node"
+            f"runs. Only if it is down and stays down, promote this node{also}"
         )
     if state.peer_hello is not None and state.peer_hello.primary:
         return f"{peer} is primary and goes on without this copy; its status says why"
@@ -163,6 +162,9 @@ def _whom_to_promote(state: MirrorState) -> str:
         return "promote either node"
     if (later := state.newer_peer) is not None and not later.consistent:
         return f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}"
+    is_usable = theirs is not None and theirs.consistent and not (theirs.hangs or state.disk_hangs)
+    if is_usable and (state.is_touched or state.touched_peer):
+        return ". ".join(touched_advice(state))
     if later is not None:
         return f"this copy is stale: promote {peer}"
     if theirs is None:
@@ -172,29 +174,10 @@ def _whom_to_promote(state: MirrorState) -> str:
     if theirs.hangs:
         return f"the disk of {peer} hangs: repair it, or promote this node"
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
-    if is_equal and theirs.touched and state.is_touched:
-        return f"programs may have worked in both copies without the mirror. {BOTH_TOUCHED}"
-    if is_equal and (theirs.touched or state.is_touched):
-        touched, other = (peer, "this node") if theirs.touched else ("this node", peer)
-        return (
-            f"programs may have worked in the copy of {touched} without the mirror. Promote {touched} to keep what "
-            f"they wrote, or {other} to discard it"
-        )
-    if theirs.touched and theirs.consistent:
-        cause = f"programs may have worked in the copy of {peer} without the mirror"
-        return f"{cause}. {discard_warning(peer, 'this node')}"
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if is_equal and theirs.claiming and state.record.claim is None:
         return f"promote {peer}"
     return "promote this node"
-
-
-def discard_warning(stale: str, newer: str) -> str:
-    """The warning if programs may have written to a stale copy: generations know nothing of such writes."""
-    return (
-        f"Promoting {newer} discards what programs wrote on {stale}. "
-        "If the application has run there, first save that copy; `farmctl mirror status` there names its path"
-    )
 
 
 def _why_primary(state: MirrorState) -> str:
