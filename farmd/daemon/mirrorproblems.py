@@ -91,3 +91,10 @@ def mirror_problems(status: Mapping[str, Any], modules: Container[str] = ()) -> 
         if not status["serving"] and "promote" in status["why"].lower() and status["name"] not in modules:
             look = f"To promote a node, run `farmctl mirror promote {status['name']}` on it. {look}"
         yield ProblemData(severity=severity, text=text, next_step=look, order="look")
+
+
+def is_serving(status: Mapping[str, Any]) -> bool:
+    """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
+    if status["role"] == "primary":
+        return bool(status["gate"] == "alone" or status["peer"]["connected"])
+    return status["role"] in ("secondary", "target")

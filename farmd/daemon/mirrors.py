@@ -29,7 +29,7 @@ from farmd.daemon.apirequest import Body
 from farmd.daemon.eventlog import dated
 from farmd.daemon.keptprocess import MISSED, KeptProcess
 from farmd.daemon.mirrornames import ServerNames
-from farmd.daemon.mirrorproblems import cover_problems, disk_advice, mirror_problems, worded
+from farmd.daemon.mirrorproblems import cover_problems, disk_advice, is_serving, mirror_problems, worded
 from farmd.daemon.part import ApiPath, Part, PartStatus, TellEvent
 from farmd.daemon.stoppedmirror import stopped_status
 from farmd.daemon.thirdvote import try_arbiter
@@ -292,6 +292,12 @@ class Mirrors(Part):
 
     async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
+        if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
+            for _ in range(round(_START_S / _LOOK_S)):  # After a boot or a crash, `run` is about to start the agent.
+                role = (await self.status(name))["role"]
+                if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).trouble:
+                    break
+                await asyncio.sleep(_LOOK_S)
         try:
             answer = await self._process(name).ask("order", within_s=_ORDER_S, verb=verb, body=body)
         except FarmError as error:
@@ -320,7 +326,7 @@ class Mirrors(Part):
         except FarmError as error:
             told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
         said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
-        return {**told, **said, "wanted": wanted, "serving": _is_serving(told)}
+        return {**told, **said, "wanted": wanted, "serving": is_serving(told)}
 
     def _names(self) -> list[str]:
         return sorted(path.parent.name for path in self._folder.glob(f"*/{FILE}"))
@@ -411,10 +417,3 @@ async def _with_real_paths(config: MirrorConfig) -> MirrorConfig:
     places = await datafolders.ask("make", *(each.path for each in config.directories))
     found = zip(config.directories, places, strict=True)
     return replace(config, directories=tuple(replace(each, path=path, own_mount=own) for each, (path, own) in found))
-
-
-def _is_serving(status: Mapping[str, Any]) -> bool:
-    """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
-    if status["role"] == "primary":
-        return bool(status["gate"] == "alone" or status["peer"]["connected"])
-    return status["role"] in ("secondary", "target")

@@ -51,6 +51,24 @@ def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:
         equal(nodes)
 
 
+def test_promote_waits_for_an_agent_that_farmd_is_about_to_start() -> None:
+    with TwoNodes("msw") as nodes:
+        one = nodes.one
+        one.supervised = True
+        one.ctl("start")
+        begin(nodes)
+        one.kill()
+        one.api().order_mirror("m", "promote", {})
+        one.wait_in_sync()
+
+        one.kill_farmd()
+        one.kill()
+        one.start_farmd()  # as after a reboot
+        one.wait_for_farmd()
+        one.api().order_mirror("m", "promote", {})
+        equal(nodes)
+
+
 def test_who_stops_a_mirror_past_farmd_is_told_why_it_comes_back() -> None:
     with TwoNodes("mst") as nodes:
         two = nodes.two

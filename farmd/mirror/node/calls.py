@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from dataclasses import replace
 from typing import Any
 
@@ -27,6 +28,9 @@ ORDER_S = 40.0
 """Seconds for which a caller waits until the core has carried out an order."""
 _PACK_S = 20.0
 """Seconds that a promotion waits while the directory's files are copied into the image."""
+_MEET_S = 3.0
+"""Seconds after the agent's start in which a person's promotion waits for the peer."""
+_LOOK_S = 0.05
 
 
 class AgentCalls:
@@ -35,6 +39,7 @@ class AgentCalls:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._tasks = Tasks()
+        self._meet_by_s = time.monotonic() + _MEET_S
         self._packing: asyncio.Task[None] | None = None
         agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
 
@@ -162,6 +167,8 @@ class AgentCalls:
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
         await agent.primary.keep_covered()
+        if order.by_person and order.accept is Accept.NOTHING:
+            await self._wait_for_first_hello()
         await self._wait_for_peer_or_its_loss()
         peer_is_primary = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
         if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
@@ -198,6 +205,13 @@ class AgentCalls:
             return {}
         step = "If that stalls, see `dmesg`, and look in `lslocks` for a program that holds a lease on one of them"
         return {"why": f"its files are being copied into the image; it can become primary after that. {step}"}
+
+    async def _wait_for_first_hello(self) -> None:
+        """Give a new agent time to connect: only the peer can say whether its copy is newer, or was uncovered."""
+        while time.monotonic() < self._meet_by_s:
+            if self._agent.peer.hello is not None:
+                return
+            await asyncio.sleep(_LOOK_S)
 
     async def _wait_for_peer_or_its_loss(self) -> None:
         """If the peer's last Hello said "primary", wait for its next message or heartbeat, or for its loss.
