@@ -479,6 +479,13 @@ def test_a_secondary_that_was_uncovered_does_not_keep_the_only_consistent_copy_f
     assert ClaimRegister in _kinds(node.handle(0, Ordered(Promote())))
 
 
+def test_a_stop_answers_the_swap_that_it_replaces() -> None:
+    node = _synced()
+    for event in (DiskHangs("it hangs"), Ordered(Demote(handover=True))):
+        node.handle(0, event)
+    assert "swap: this node is being stopped" in _refusal(node.handle(0, Ordered(Stop())))
+
+
 def _resyncs(commands: list[Command]) -> bool:
     return BecomeTarget in _said(commands)
 

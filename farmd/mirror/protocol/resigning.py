@@ -63,6 +63,9 @@ def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
 
 
 def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
+    if isinstance(waiting := state.resign_order, Demote):
+        verb = "swap" if waiting.handover else "demote"
+        state.refuse(waiting, refusals.wrong_role(verb, "being stopped", f"See `status` on {state.peer_name}."))
     if state.phase is MirrorPhase.PRIMARY and not state.io_suspended:
         _resign(state, now_ns, order)
         return
