@@ -249,7 +249,11 @@ class MirrorPeer:
             magic, kind, node, mirror, token = _GREETING.unpack(data)
             if magic != _MAGIC or mirror != self._mirror or node != self.config.other:
                 why = "it was created with another --id, or with the same --node as this server"
-                raise ConnectionResetError(f"it is not a node of this mirror: {why}")
+                step = (
+                    "On the server that was set up last, stop and remove the mirror, and create it again with the "
+                    f"other server's --id (data.mirror in `farmctl mirror status {self.config.name} --json` there)"
+                )
+                raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}, and not with its --node")
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:
