@@ -143,7 +143,8 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     """Why this node's copy takes no changes, and what to do; "" if it is mounted writable."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"run {stop} here, unmount the directory and then its file system,"
-    check += " restart farmd (it may still hold the old mount), run a file system check, mount it again"
+    check += " restart the services that still hold it (`grep -lw DEVICE /proc/*/mountinfo` finds their processes;"
+    check += " farmd may be one), run a file system check, mount it again"
     check = f"{check}, then run {start} (for a module's mirror see `fsck` in docs/mirror.md)"
     if cause := why_shut_down(config, folder):
         return f"{cause}; `dmesg` says why. To repair it, {check}"
