@@ -156,7 +156,7 @@ def cover(
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]
     session.tell("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
-    if failed := [f"{path} is not covered: {error}" for path, error in found if error is not None]:
+    if failed := [f"{path} is not covered: {str(error).removeprefix(f'{path}: ')}" for path, error in found if error]:
         raise Refused("farmctl mirror cover", "; ".join(failed), "Fix that, then run it again")
 
 
