@@ -258,7 +258,7 @@ def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 8
         assert "a is not covered" in done.stderr
-        assert "b-data is not covered" in done.stderr
+        assert "b-data is not covered: it cannot" in done.stderr
         assert is_covered(well)
         assert not is_covered(new)
     finally:
@@ -329,7 +329,7 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         one.wait("covered", lambda status: not status["data_path_pid"] and not status["barred"])
         assert is_covered(place)
 
-        nodes.nodes[chosen].ctl("promote")
+        nodes.nodes[chosen].ctl("promote", "--accept", "stale" if chosen else "nothing")
         equal(nodes)
         assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]
 
@@ -353,7 +353,7 @@ def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path:
             _below(place, "true", "umount -l {0}; umount {0}").wait()
             one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
             one.wait("unmounted", lambda status: not status["data_path_pid"])
-            nodes.two.ctl("promote")
+            nodes.two.ctl("promote", "--accept", "stale")
             one.wait_in_sync()
             assert is_covered(place)
 

@@ -101,6 +101,7 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:
         wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both copies.*Find out where'")
-    must(lab, "node2", "farmctl", "mirror", "promote", "db")
+    assert lab.server("node1").run(["farmctl", "mirror", "promote", "db"]).returncode == 8
+    must(lab, "node2", "farmctl", "mirror", "promote", "db", "--accept", "stale")
     must(lab, "node2", "systemctl", "start", UNIT)
     assert psql(lab, "node2", "SELECT min(n) FROM t") == "-1\n"
