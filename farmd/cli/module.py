@@ -141,8 +141,8 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
 
     Run this command on the primary. farmctl waits until the module is healthy on the other node.
 
-    The swap is refused if a service is masked or not installed there. The swap fails if the application does not start
-    there.
+    The swap is refused if farmd finds that the application could not start there, or that a firewall drops its port.
+    The swap fails if the application does not start there.
     """
     here = session.client()
     try:

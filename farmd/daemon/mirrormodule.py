@@ -28,6 +28,7 @@ from farmd.daemon.mirrorstart import MirrorStarter
 from farmd.daemon.moduleplan import undecided
 from farmd.daemon.pairclients import PairClients
 from farmd.daemon.pairfitness import PairFitness
+from farmd.daemon.portwatch import firewall_problem
 from farmd.daemon.strays import StraySweep
 from farmd.daemon.supervisor import EngineSupervisor
 from farmd.filter.control import Filter
@@ -212,7 +213,7 @@ class MirrorModule:
             step = f"Run `farmctl --node {self._peer.name} module start {self._keeper.config.name}` first"
             raise Refused(name, f"it is stopped on {self._peer.name}, or farmd does not run there", step)
         if self._seen.in_view and self._seen.peer_in_view:  # Else the peer itself asks, and cannot wait for a check.
-            await self.fitness.refuse_unfit_peer()
+            await self.fitness.refuse_unfit_peer(await firewall_problem(self._config, self._keeper.config, self._peer))
         self._shall_leave = True
         self.wake()
 

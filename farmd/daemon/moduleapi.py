@@ -77,7 +77,8 @@ def paths(host: ModuleHost) -> tuple[ApiPath, ...]:
 
 
 async def _fitness(host: ModuleHost, request: Request) -> ModuleFitnessData:
-    return ModuleFitnessData(missing=await host.pair(_name(request)).fitness.missing())
+    pair = host.pair(_name(request))
+    return ModuleFitnessData(missing=await (pair.fitness.as_standby() if pair.is_standby() else pair.fitness.missing()))
 
 
 async def _wishes(request: Request) -> ReadyWishes:

@@ -33,6 +33,8 @@ from farmd.modules.takeover import CopyRole
 
 _LOOK_S = 3.0
 _ASK_S = 3.0
+_STANDBY_S = 2.5
+"""Seconds for the look that the primary asks for before a swap. The primary waits `_ASK_S`."""
 _FOLLOWS_S = 1.0
 """Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
 _AGAIN_S, _MENDED_S = 300.0, 60.0
@@ -103,12 +105,22 @@ class PairFitness:
                 raise
             return False
 
-    async def refuse_unfit_peer(self) -> None:
-        """Raises Refused if the other copy could not be promoted, or if data or a service are missing there.
+    async def as_standby(self) -> str:
+        """Look again why the application could not start on this secondary. "" if nothing is found in time."""
+        with suppress(FarmError, OSError):
+            async with asyncio.timeout(_STANDBY_S):
+                await self._look(CopyRole.SECONDARY)
+            return self.problem["text"].partition(": ")[2] if self.problem else ""
+        return ""
 
-        If the other server's farmd does not answer, its services are not checked.
+    async def refuse_unfit_peer(self, firewall: ProblemData | None = None) -> None:
+        """Raises Refused if the other server could not be promoted, lacks data, or could not serve clients.
+
+        `firewall` is what keeps clients out there. If farmd does not answer there, the application is not checked.
         """
         name, peer = self._config.name, self._peer
+        if firewall:
+            raise Refused(f"module {name}", firewall["text"], f"The module stays here. {firewall['next_step']}")
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_ASK_S):
                 await self._look(CopyRole.PRIMARY)

@@ -17,6 +17,7 @@ from farmd.base.errors import FarmError
 from farmd.base.knock import refusal
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farmconfig import FarmConfig, Member
+from farmd.config.module import ModuleConfig
 from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.hindered import hindrance_of
 from farmd.daemon.part import Part, PartStatus, TellEvent
@@ -83,9 +84,19 @@ class PortWatch(Part):
         silent = served_ports(self._config, await self._engine.report(), member)[:_MOST_PORTS]
         for pause_s in (0.0, _AGAIN_S):
             await asyncio.sleep(pause_s if silent else 0.0)
-            silent = [port for port in silent if _shows_firewall(await refusal(member.addresses[0], port, _ANSWER_S))]
+            silent = [port for port in silent if await _is_dropped(member, port)]
         ring = others_in_turn(self._config, await self._engine.report())
         return [*silent] if ring[:1] == [member] else []  # If `member` has just died, its silence proves nothing.
+
+
+async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Member) -> ProblemData | None:
+    """Try the ports of `module` on `member` now. What `PortWatch` has found may be a minute old."""
+    rules = module.rules if config.filters else ()
+    ports = sorted({one.ports.start for one in rules if one.protocol is Protocol.TCP and len(one.ports) == 1})
+    for port in ports[:_MOST_PORTS]:
+        if await _is_dropped(member, port):
+            return _problem(_closed_port(member.name, port))
+    return None
 
 
 def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
@@ -122,7 +133,8 @@ def served_ports(config: FarmConfig, report: EngineReport, member: Member) -> Se
     )
 
 
-def _shows_firewall(error: OSError | None) -> bool:
+async def _is_dropped(member: Member, port: int) -> bool:
+    error = await refusal(member.addresses[0], port, _ANSWER_S)
     return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 

@@ -103,7 +103,8 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
 def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_path: Path) -> None:
     here = primary(lab)
     in_order(lab, here)
-    wall = "table inet wall { chain in { type filter hook input priority 0; iif != lo tcp dport 5432 drop; }; }"
+    rule = f"iif != lo ip daddr {VIP} tcp dport 5432 drop"  # farmd tries the server's own address, so it misses this.
+    wall = f"table inet wall {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
     with committing_clients(lab, tmp_path) as commits:
         database.must(lab, other(here), "nft", wall)
         try:

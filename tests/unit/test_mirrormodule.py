@@ -18,6 +18,8 @@ from farmd.cli.output import Style
 from farmd.cli.status import render
 from farmd.client import Answer
 from farmd.config.mirrorfile import WANTED, Directory, MirrorConfig, save
+from farmd.config.module import ModuleRule
+from farmd.daemon import moduleapi, portwatch
 from farmd.daemon.copyseen import seen_of
 from farmd.daemon.mirrormodule import MirrorModule
 from farmd.daemon.mirrors import Mirrors
@@ -31,8 +33,10 @@ from farmd.host.sockets import Connection, SocketState
 from farmd.model.hindrance import Hindrance
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
+from farmd.model.rules import Protocol
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Obstacle, Readiness
+from farmd.modules.pairstate import PairState
 from farmd.modules.takeover import CopyRole
 from tests.unit import fakefarmd, farms
 from tests.unit.test_cli_elsewhere import NOW, SECOND
@@ -512,3 +516,31 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
     asyncio.run(host.order("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
 
     assert daemon.tell.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
+
+
+@pytest.mark.parametrize("reason", ["its firewall may drop clients", "my.cnf is not as on node1"])
+def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
+    mirrors, keeper = AsyncMock(on_news={}), MagicMock()
+    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    keeper.config.rules = [ModuleRule("db", ip_address("192.0.2.1"), Protocol.TCP, range(3306, 3307))]
+    standby = module_with(mirrors, keeper, AsyncMock())
+    standby._machine.state = PairState.SECOND
+
+    async def call(*_: str, within_s: float) -> MagicMock:
+        return MagicMock(data=await moduleapi._fitness(MagicMock(pair=lambda _: standby), MagicMock()))
+
+    def set_fault(fault: str) -> None:
+        knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
+        wrong = f"might not start on this server: {fault}" if "my.cnf" in fault else ""
+        monkeypatch.setattr(portwatch, "refusal", AsyncMock(return_value=knock))
+        monkeypatch.setattr(standby.fitness, "_unfit", AsyncMock(return_value=(wrong, "")))
+
+    module = module_with(mirrors, keeper, AsyncMock(), AsyncMock(call=call))
+    module._seen = replace(module._seen, in_view=True, peer_in_view=True)
+    monkeypatch.setattr(module.fitness, "_look", AsyncMock())
+    set_fault(reason)
+    with pytest.raises(Refused, match=f"node2.*: {reason}. The module stays here"):
+        asyncio.run(module.swap())
+    set_fault("")
+    asyncio.run(module.swap())
+    assert (module._shall_leave, standby.fitness.problem) == (True, None)

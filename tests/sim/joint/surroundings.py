@@ -12,7 +12,7 @@ from typing import Any
 from farmd.base import waiting
 from farmd.base.patience import PatientWriter
 from farmd.checks import watch
-from farmd.daemon import keptprocess, thirdvote
+from farmd.daemon import keptprocess, portwatch, thirdvote
 from farmd.daemon.pairfitness import PairFitness
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
@@ -88,4 +88,5 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (catalogue, "checkpoint_script", lambda _: ""),
         (PairFitness, "run", _nothing),
         (PairFitness, "_look", _nothing),
+        (portwatch, "refusal", _nothing),
     ]
