@@ -23,7 +23,7 @@ from farmd.doctor.finding import AS_ROOT
 from farmd.filter.routes import peer_macs
 from farmd.host import claims, gateway, interfaces, linkstate
 from farmd.host.addresses import places
-from farmd.model.answers import MirrorData
+from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -88,6 +88,16 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
     except FarmError:
         return None
     return {member["name"]: member["state"] for member in status["members"]}
+
+
+def closed_ports(config: ClusterConfig) -> list[ProblemData]:
+    """The problems in `status` that are about ports which a firewall drops. Empty if farmd does not answer."""
+    try:
+        status = Client(config.api_socket, _API_TIMEOUT_S).status().data
+    except FarmError:
+        return []
+    closed = {port["why"] for port in status.get("ports", ())}
+    return [problem for problem in status["problems"] if problem["text"] in closed]
 
 
 def mirrors(socket: Path) -> list[MirrorData]:

@@ -9,7 +9,7 @@ import os
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Finding, fail, of_error, ok, warn
-from farmd.model.answers import MirrorData
+from farmd.model.answers import MirrorData, ProblemData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
 
@@ -98,6 +98,11 @@ def port(facts: PortFacts) -> Finding:
         who = f"{holder.command} (pid {holder.pid})" if holder else "another process"
         return fail("port", f"{place} is used by {who}", "Stop that process, or set another `port` in every farm.toml")
     return fail("port", f"{place} cannot be used: {os.strerror(facts.error)}", "Run the doctor, and farmd, as root")
+
+
+def firewall(problem: ProblemData) -> Finding:
+    """Only another server can see that a firewall drops a port, so the doctor repeats what farmd has found."""
+    return fail("firewall", problem["text"], problem["next_step"])
 
 
 def key_file(facts: KeyFacts) -> Finding:

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon import portwatch
 from farmd.daemon.portwatch import PortWatch, others_in_turn, served_ports
+from farmd.doctor import ask_farm, examine
+from farmd.doctor.finding import fail
 from tests.unit import farms
 
 NAMES = ("node1", "node3")
@@ -107,3 +110,13 @@ def test_the_port_of_a_mirror_module_is_tried_on_its_standby_too() -> None:
     config = replace(farms.config(), modules=(module,))
     report = farms.report(farms.view(drained=frozenset(farms.NODES[1:])))
     assert [served_ports(config, report, member) for member in config.members[1:]] == [[], [8080]]
+
+
+def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytest.MonkeyPatch) -> None:
+    port, client = portwatch._closed_port("node2", 5432), Mock()
+    problem = portwatch._problem(port)
+    client.status().data = {"ports": [port], "problems": [{"text": "another one"}, problem]}
+    monkeypatch.setattr(ask_farm, "Client", lambda *_: client)
+    for other_checks in ("_guarded", "_data_path"):
+        monkeypatch.setattr(examine, other_checks, lambda *_: ())
+    assert list(examine.examine(farms.config())) == [fail("firewall", problem["text"], problem["next_step"])]
