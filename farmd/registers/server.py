@@ -40,6 +40,8 @@ _LOOK_S = 1.0
 """Seconds between two looks for new keys."""
 _PROBE_S = 10.0
 """Seconds between two trial writes."""
+_HANGS_S = 5.0
+"""A disk hangs if a trial write takes longer. No caller waits so long for a vote."""
 
 
 class RegisterServer:
@@ -56,7 +58,11 @@ class RegisterServer:
     async def watch_disk(self) -> None:
         """Try a write now and then, until cancelled. The result decides only the answer to `CAN_VOTE`, never a vote."""
         while True:
-            before, self._disk_trouble = self._disk_trouble, await asyncio.to_thread(self._disk.try_write)
+            before, write = self._disk_trouble, asyncio.create_task(asyncio.to_thread(self._disk.try_write))
+            await asyncio.wait([write], timeout=_HANGS_S)
+            if not write.done():  # This is not logged: the log may lie on that disk.
+                self._disk_trouble = f"its disk hangs: a write has taken more than {_HANGS_S:g} s"
+            self._disk_trouble = await write
             if self._disk_trouble != before:
                 news = f"cannot vote: {self._disk_trouble}" if self._disk_trouble else "can vote again"
                 with contextlib.suppress(OSError):  # The log may lie on that disk.

@@ -35,7 +35,7 @@ class VoterAsk:
 
 
 CAN_VOTE = VoterAsk("0" * 32)
-"""Reads a register that no mirror has. A voter refuses this question while its disk refuses writes."""
+"""Reads a register that no mirror has. A voter refuses this question while its disk hangs or refuses writes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import errno
 import json
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -398,3 +399,24 @@ def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
 def test_a_disk_without_room_for_the_trial_write_can_vote(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.base.slots.reserve", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     assert _disk(folder, NodeId(1)).try_write() == ""
+
+
+def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, thawed = NodeId(1), threading.Event()
+    server = RegisterServer(_disk(folder, node))
+    _take(folder, node, first_roll(frozenset({node})))
+    monkeypatch.setattr("farmd.registers.voterdisk.write_slots", lambda *_: thawed.wait(30))
+    monkeypatch.setattr("farmd.registers.server._HANGS_S", 0.01)
+    monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)
+
+    async def life() -> None:
+        async with asyncio.timeout(20), _asking(folder, node) as (voters, _):
+            watching = asyncio.create_task(server.watch_disk())
+            while "its disk hangs" not in await voters.trouble_of(node, 5):
+                assert not watching.done()
+            thawed.set()
+            while await voters.trouble_of(node, 5):
+                assert not watching.done()
+            watching.cancel()
+
+    asyncio.run(life())
