@@ -41,7 +41,7 @@ class ApplicationRunner:
         self._config = config
         self._scripts = scripts
         self._tell = tell
-        self._databases = {unit for unit in config.services if catalogue.checkpoint_script([unit])}
+        self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to tell people about it."""
 
@@ -147,7 +147,7 @@ class ApplicationRunner:
             await systemd.stop(unit, min(guard_s, _ILL_S) if ill else guard_s)
             return
         # A sound service may idle while it stops: it waits for a guest, or for a container outside of its unit.
-        # A database with checkpoints does the work itself, and recovers from its log if it is killed.
+        # A database does the work itself, and recovers from its log if it is killed.
         may_hang = ill or unit in self._databases
         idle = f", or after {_ILL_S:g} s in which it does nothing" if may_hang else ""
         text = f"{unit} has not stopped yet. farmd kills it {guard_s:g} s after the stop began{idle}"

@@ -119,6 +119,11 @@ def checkpoint_script(services: Sequence[str]) -> str:
     return _script(services, lambda entry: entry.checkpoint)
 
 
+def is_database(unit: str) -> bool:
+    """Whether `unit` is a database whose protocol farmd speaks. Those recover from their log after a kill."""
+    return any(entry.speaks and _fits(entry, unit) for entry in entries())
+
+
 def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str:
     known = (entry for entry in entries() if which(entry))
     return next((_filled(which(entry), one) for entry in known for one in services if _fits(entry, one)), "")

@@ -92,7 +92,7 @@ def test_a_service_that_hangs_is_killed_sooner_unless_it_may_have_much_to_write(
     ]
 
 
-@pytest.mark.parametrize(("unit", "ill"), [("nginx", True), ("postgresql@15-main", False)])
+@pytest.mark.parametrize(("unit", "ill"), [("nginx", True), ("postgresql@15-main", False), ("mariadb", False)])
 @pytest.mark.parametrize(("busy_ns", "tries"), [(0, 1), (10**9, 15)])
 def test_a_database_that_does_nothing_is_not_waited_for(
     units: list[tuple[str, object]], monkeypatch: pytest.MonkeyPatch, busy_ns: int, tries: int, unit: str, ill: bool

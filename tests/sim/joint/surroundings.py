@@ -86,6 +86,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (ControlGroup, "kill", _nothing),
         (ScriptRunner, "has", lambda *_: False),
         (catalogue, "checkpoint_script", lambda _: ""),
+        (catalogue, "is_database", lambda _: False),
         (PairFitness, "run", _nothing),
         (PairFitness, "_look", _nothing),
         (portwatch, "refusal", _nothing),
