@@ -62,21 +62,22 @@ def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> str:
 
 
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[ProblemData]:
-    """A warning if some voters were never heard or have left, and so the farm cannot lose another voter.
+    """A problem if some voters were never heard or have left, and so the farm cannot lose another voter.
 
-    It is no error, because each reboot of one of three servers causes it. Of three voters, only one that has left
-    is named, because a clean shutdown looks harmless.
+    With a mirror module it is an error, like all else that prevents a failover. Other farms get a warning. If they
+    have three voters, it names only one that has left, because a clean shutdown looks harmless.
     """
     roll, states = roll_in_force(config, report), {peer.id: peer.state for peer in report.peers}
     heard = {node for node, state in states.items() if state not in SILENT}
     voters = [member for member in config.members if member.id in roll.voters]
-    named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 else (MemberState.LEFT,)
+    named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 or config.has_database else (MemberState.LEFT,)
     away = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) in named]
     if len(voters) > 2 and away and roll.quorum(heard) and not all(roll.quorum(heard - {one}) for one in heard):
         yield ProblemData(
-            severity="warning",
+            severity="error" if config.has_database else "warning",
             text=f"the farm lacks the vote of {listed(away)}: if one more voter fails, all servers stop serving",
-            next_step="Start the missing servers. `farmctl remove NODE` takes out a member that does not exist",
+            next_step="Start the missing servers, or run `farmctl ready NODE` for one that has left. "
+            "`farmctl remove NODE` takes out a member that does not exist",
         )
 
 

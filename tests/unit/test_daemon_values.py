@@ -17,6 +17,7 @@ from scapy.layers.l2 import Ether
 from farmd.base.errors import BadRequest, NotFound
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.config.farmconfig import FarmConfig, Profile
+from farmd.config.module import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.overview import way_out
 from farmd.console.seen import Seen
 from farmd.daemon.connectionhistory import ConnectionHistory
@@ -167,6 +168,15 @@ def test_status_says_what_the_next_failure_costs_when_one_of_three_voters_has_le
     found = farm_status(farms.config(), report, NOW_NS, LocalFacts(()))["problems"]
     text = "the farm lacks the vote of node3: if one more voter fails, all servers stop serving"
     assert [one["severity"] for one in found if one["text"] == text] == ["warning"]
+
+
+@pytest.mark.parametrize("state", [MemberState.LEFT, MemberState.UNSEEN])
+def test_a_missing_vote_is_an_error_if_a_database_could_not_fail_over(state: MemberState) -> None:
+    module = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv/db",)))
+    report = farms.report(farms.view())
+    report = replace(report, peers=(*report.peers[:2], replace(report.peers[2], state=state)))
+    found = farm_status(replace(farms.config(), modules=(module,)), report, NOW_NS, LocalFacts(()))["problems"]
+    assert [one["severity"] for one in found if "lacks the vote of node3" in one["text"]] == ["error"]
 
 
 def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
