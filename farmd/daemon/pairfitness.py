@@ -119,8 +119,10 @@ class PairFitness:
         `firewall` is what keeps clients out there. If farmd does not answer there, the application is not checked.
         """
         name, peer = self._config.name, self._peer
+        anyway = f"`farmctl module stop {name}` moves it without this check"
         if firewall:
-            raise Refused(f"module {name}", firewall["text"], f"The module stays here. {firewall['next_step']}")
+            step = f"The module stays here. {firewall['next_step']}. {anyway}"
+            raise Refused(f"module {name}", firewall["text"], step)
         with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_ASK_S):
                 await self._look(CopyRole.PRIMARY)
@@ -134,7 +136,7 @@ class PairFitness:
         except FarmError:
             return
         if missing := said.data["missing"]:
-            step = f"The module stays here. Fix that on {peer}, then hand it over again"
+            step = f"The module stays here. Fix that on {peer}, then hand it over again. {anyway}"
             raise Refused(f"module {name}", f"it could not start on {peer}: {missing}", step)
 
     async def _look(self, role: CopyRole) -> None:
