@@ -43,7 +43,7 @@ struct head {
 	uint64_t attempts;
 };
 
-// A stamp as it is stored by this attempt.
+// Mixes the number of an attempt into a stamp, so that a look-up can tell which attempt stored the stamp.
 static struct digest of_attempt(struct digest stamp, unsigned int attempt)
 {
 	stamp.low += attempt * FOLD;

@@ -67,8 +67,8 @@ struct inode {
 	// write without a system call. It is set before the kernel learns of the inode, and cleared before an attribute
 	// changes. do_getxattr() loads it; no other access depends on it.
 	atomic_bool has_no_capability;
-	bool excluded;		     // not replicated. A file that also has a replicated name has two inodes
-	bool names_reported;	     // a coarse event has reported the directory's names (dirty.c)
+	bool excluded;		     // not replicated. For hard links, see find() in inodes.c
+	bool names_reported;	     // the directory's names are reported. dirty.c explains the events
 	struct reported reported[2]; // what else was reported: [0] by fine events, [1] by coarse events
 	bool measured;		     // measure_file() has set `large`
 	bool large;		     // the coarse event of the file's directory does not cover the file
@@ -290,8 +290,8 @@ pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
 int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		  struct inode **out);
 // The same for an O_PATH descriptor, which it takes over.
-int inode_from_path(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
-		    struct inode **out);
+int inode_take_path_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
+		       struct inode **out);
 // Subtracts `forgotten` from the inode's count of look-ups. Returns the new count.
 uint64_t inode_subtract_lookups(struct mirror *fs, struct inode *inode, uint64_t forgotten);
 // Frees the inode if neither the kernel nor the data path uses it any more, then its parents likewise. stream_lock

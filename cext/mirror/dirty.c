@@ -205,7 +205,7 @@ static int report_file_at(struct mirror *fs, struct inode *dir, const char *name
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
 	struct inode *inode;
 	struct stat st;
-	int error = fd < 0 ? fd : inode_from_path(fs, dir, name, fd, &st, &inode);
+	int error = fd < 0 ? fd : inode_take_path_fd(fs, dir, name, fd, &st, &inode);
 
 	inode_put(dir, at);
 	if (error)

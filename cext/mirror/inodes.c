@@ -43,8 +43,8 @@ uint64_t inode_ino(int part, uint64_t ino)
 	return part > 1 ? ino ^ (uint64_t)(part - 1) << 56 : ino;
 }
 
-// A file that has an excluded and a replicated name is two inodes. Else the name that was used first would decide for
-// both, and the peer might never get what is written under the replicated name.
+// A file with two hard links, one excluded and one replicated, gets a struct inode for each. With a shared one, the
+// link that was used first would decide for both, and the peer might never get writes through the replicated link.
 static struct inode *find(struct mirror *fs, uint64_t ino, const struct mirror_handle *handle, bool excluded)
 {
 	struct inode *inode = fs->table[slot_of(ino)];
@@ -134,8 +134,8 @@ int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int
 	return look_up(fs, parent, name, fd, st, &fresh, out);
 }
 
-int inode_from_path(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
-		    struct inode **out)
+int inode_take_path_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
+		       struct inode **out)
 {
 	bool fresh = false;
 	int error = look_up(fs, parent, name, fd, st, &fresh, out);

@@ -39,7 +39,7 @@ static void fill_plus(struct worker *worker, struct fuse_direntplus *out, int fd
 	struct stat st;
 
 	memset(out, 0, sizeof(*out));
-	if (path >= 0 && !inode_from_path(worker->fs, parent, entry->name, path, &st, &inode))
+	if (path >= 0 && !inode_take_path_fd(worker->fs, parent, entry->name, path, &st, &inode))
 		fill_entry(worker->fs, &out->entry_out, inode, &st);
 	fill_dirent(&out->dirent, part, entry, len);
 }

@@ -44,7 +44,7 @@ static int make_link(struct worker *worker, struct inode *parent, struct inode *
 		if (!inode->excluded)
 			stream_change(fs, &change);
 		fd = inode_lookup(dir, name, O_PATH);
-		error = fd < 0 ? fd : inode_from_path(fs, parent, name, fd, &st, &op->entry);
+		error = fd < 0 ? fd : inode_take_path_fd(fs, parent, name, fd, &st, &op->entry);
 	}
 	if (!error) {
 		fill_entry(fs, (void *)op->reply, op->entry, &st);

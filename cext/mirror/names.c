@@ -45,7 +45,7 @@ static int look(struct mirror *fs, struct inode *parent, int dir, const char *na
 {
 	int fd = inode_enter(&fs->parts, handle_part(&parent->handle), dir, name);
 
-	return fd < 0 ? fd : inode_from_path(fs, parent, name, fd, st, inode);
+	return fd < 0 ? fd : inode_take_path_fd(fs, parent, name, fd, st, inode);
 }
 
 int names_look_up(struct mirror *fs, struct inode *parent, const char *name, struct stat *st, struct inode **inode)

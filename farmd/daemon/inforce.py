@@ -250,7 +250,7 @@ def check_members(before: FarmConfig, after: FarmConfig) -> None:
     stay = {member.id for member in after.members}
     gone = [member.name for member in before.members if member.id in before.voters - stay]
     if gone and not has_majority(before.voters, stay):
-        refuse_renumbered(gone, after, "the other voters are no majority", "change fewer than half of the voters")
+        refuse_renumbered(gone, after, "the others are not a majority", "change fewer than half of the voters")
         cause = f"without {listed(gone)} too few voters are left: a majority of them must agree to the change"
         step = (
             "Remove running servers one at a time, with `farmctl remove`. "

@@ -109,7 +109,7 @@ class Agent:
         self.secondary = SecondarySide(config, files, self._spare.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
-        self.resync.last_verify.on_dispute = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
+        self.resync.last_verify.on_finding = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch

@@ -27,7 +27,7 @@ class LastVerify:
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
-        self.on_dispute: Callable[[bool], None] = lambda _: None
+        self.on_finding: Callable[[bool], None] = lambda _: None
         """Called whenever a finding is saved: with True if the copies differ, else with False."""
         self.differences = self._not_compared = 0
         self._unreadable_on = 0
@@ -70,7 +70,7 @@ class LastVerify:
             self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
 
     def _save(self) -> None:
-        self.on_dispute(self.differences > 0)
+        self.on_finding(self.differences > 0)
         if self.differences or self._not_compared:
             self._flag.set(json.dumps(self._message()).encode())
         else:
