@@ -129,8 +129,9 @@ def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> Non
 
 
 def rename(lab: Lab, node: str, old: str, new: str) -> None:
-    """As after a change of the card: it takes its addresses along."""
+    """As after a change of the card: it keeps its addresses. A link that goes down loses its default route."""
     lab.server(node).run(["sh", "-ec", f"ip link set {old} down; ip link set {old} name {new}; ip link set {new} up"])
+    lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
 
 
 def browse(lab: Lab, path: str, *more: str) -> str:
