@@ -38,9 +38,9 @@ struct checksum_options {
 	int out_fd;
 	int report_fd;	       // findings, as {u32 length of path, u32 finding, u32 errno, path}; -1: none
 	const char *memo_path; // this side's memo; NULL: none, so everything is read
-	// 0: a memo is valid only for runs that reach the tree through the same mount. Any other number replaces the
-	// mount's id in that check, so runs with the same number share a memo even if each has a new bind mount. The
-	// caller must keep the file system mounted while it uses the number.
+	// If this is 0, a memo is valid only for runs that reach the tree through the same mount. Otherwise it is valid
+	// for runs with the same number here, even if each has a new bind mount. The caller must keep the file system
+	// mounted while it uses the number.
 	uint64_t memo_scope;
 	// While this file is not empty, the target's copy is still as before the resync. The target empties the file
 	// durably before its first change. NULL: none.

@@ -58,7 +58,8 @@ static int delete_unless_folder(void *context, int folder, const struct entry *e
 	return unlinkat(folder, entry->name, 0) && errno != ENOENT ? -1 : 0;
 }
 
-// Moves a directory up into `top`, the tree being deleted, because its path would be too long. 1, or -1 and errno.
+// Shortens the path of the directory `name` in `folder`: moves it directly into `top`, under a new name. `top` is the
+// directory that delete_tree() empties. 1, or -1 and errno.
 static int lift(int root, const char *top, int folder, const char *name)
 {
 	AUTO_CLOSE int to = tree_open_folder(root, top);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Frames over a stream of bytes. A frame is {u32 length, u8 type, u8[3] 0, u64 check, payload}. The check is a hash of
-// type, place in the stream and payload, with a key that is new for each run; only the greeting has a fixed key. So a
-// damaged, lost, repeated or moved frame ends the run.
+// Frames over a stream of bytes. A frame is {u32 length, u8 type, u8[3] 0, u64 check, payload}. The check is a keyed
+// hash of the frame's type, its number in the stream, and its payload. So a damaged, lost, repeated or moved frame ends
+// the run. The greeting has a fixed key; the keys of later frames are new for each run.
 #ifndef CHECKSUM_CHANNEL_H
 #define CHECKSUM_CHANNEL_H
 

@@ -25,8 +25,8 @@ static struct digest equal_key(const struct target *target, uint64_t version, ui
 	return digest_of(&target->run.secret, words, sizeof(words));
 }
 
-// If another file of the directory changes meanwhile, the next sweep lists the directory again. This lets that sweep
-// skip this file. If the allocation fails, the file is compared again.
+// Lets the next sweep skip this file. That sweep lists the file's directory again if another file in it has changed
+// meanwhile. If hashset_add() fails, the file is only compared once more.
 static void note_equal(struct target *target, uint64_t version, uint64_t inode)
 {
 	hashset_add(&target->equal_files, equal_key(target, version, inode, target->sweep + 1));
@@ -118,8 +118,9 @@ static int job_finish(struct target *target, struct file_job *job)
 	return result;
 }
 
-// A file's last block is used only in part, so the kernel reads it before a write to it, and before a change of the
-// size. If that block is bad, both fail. Call this after such a failure: it makes the file a hole from `offset` on.
+// A file may fill only a part of its last disk block. The kernel then reads that block before it writes to it or
+// changes the file's size. If the disk cannot read the block, both fail with EIO. Call this after such a failure: it
+// makes the file a hole from `offset` on. If errno is not EIO, it only returns -1.
 static int drop_bad_end(const struct file_job *job, uint64_t offset)
 {
 	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;

@@ -109,7 +109,8 @@ static int is_shared(struct target *target, const struct listing *listing, const
 	return mine->local.links > wanted->links || (owner && owner != wanted->inode);
 }
 
-// The target's file to which this name must be a hard link. NULL: this is the first name seen of the source's inode.
+// The target's file to which this name must be a hard link. NULL: the table of hard links has no other name for the
+// source's inode.
 static struct linked_inode *other_name(struct target *target, struct listing *listing,
 				       const struct entry_message *wanted)
 {

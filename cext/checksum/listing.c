@@ -108,8 +108,8 @@ struct extras {
 	size_t count, room;
 };
 
-// Remembers a directory to delete it later. Deleting it now would overwrite the buffer of names that the caller's loop
-// reads.
+// Remembers a directory, which delete_extras() deletes later. Deleting it now would overwrite `scratch.names`, which
+// tree_names() is still reading.
 static int keep_for_later(struct extras *extras, const struct entry *entry)
 {
 	if (extras->count == extras->room) {

@@ -95,8 +95,8 @@ static int is_cached(int fd, uint64_t offset, size_t length)
 	return syscall(SYS_cachestat, fd, &range, &pages, 0) == 0 && pages.cached * page >= length;
 }
 
-// Takes a free place in the table; NULL if there is none. Pairs with give_back(), so the place's previous user has
-// finished with it.
+// Takes a free place in `mappings`; NULL if there is none. The acquire here pairs with the release in give_back(). So
+// the thread that last used the place has finished with it.
 static struct mapping *take(void)
 {
 	for (size_t i = 0; i < MAPPINGS_MAX; i++) {

@@ -296,7 +296,8 @@ struct digest memo_stamp(const struct memo *memo, struct digest folder, const st
 	return digest_of(&memo->key, words, 12 * 8 + entry->name_length);
 }
 
-// Fetches the stamp's slot, because the table is larger than the CPU's cache. Most stamps are of the first attempt.
+// Prefetching helps because the table of stamps may be larger than the CPU's cache. A stamp has another slot for each
+// attempt. This fetches only the slot for attempt 1, which notes most stamps.
 void memo_prefetch(const struct memo *memo, struct digest stamp)
 {
 	if (memo->believed)

@@ -85,10 +85,12 @@ struct memo_plan {
 int memo_begin(struct memo *memo, struct memo_plan *plan, int is_source);
 // Prefetches into the CPU's cache what memo_knows() will soon need for this stamp.
 void memo_prefetch(const struct memo *memo, struct digest stamp);
-// The number of the attempt that first noted this stamp; 0: none has.
+// Looks the stamp up in the memo `believed`. Returns the number of the first attempt that noted it. 0: none has, or
+// this run believes no memo.
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
-// What all stamps of a directory share. `source_inode`: the number of the source's directory; the source passes 0.
+// Makes the argument `folder` of memo_stamp() from a directory's path. As `source_inode` the target passes the inode
+// number of the source's directory, and the source passes 0.
 struct digest memo_folder(const struct memo *memo, const char *folder, uint64_t source_inode);
 // Whether this entry may go into the memo. It may not if it could change again and keep its stamp, or if this run
 // writes no memo.

@@ -39,8 +39,9 @@ struct entry_message {
 	struct meta meta;
 	uint32_t links;
 	uint64_t inode, bytes_allocated;
-	// Changes when the source's file changes. The target hands it back in each segment request. It also skips a
-	// large file that it made equal at the directory's previous listing, if the version is the same (equal_key()).
+	// A hash that changes when the source's file changes (source_version()). The target repeats it in each segment
+	// request, so the source notices a change since the listing. The target also uses it to skip a large file that
+	// it has already made equal in this run (equal_key() in contents.c).
 	uint64_t version;
 	char link_text[LINK_BYTES];  // of a symbolic link
 	const unsigned char *xattrs; // points into the frame; in the format of xattrs_read()

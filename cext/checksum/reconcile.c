@@ -121,9 +121,9 @@ static int act(struct target *target, struct listing *listing, const struct entr
 	}
 }
 
-// If one name of an inode differs, reports all of them: a later run over the reported names needs all of them to
-// restore the hard links. Differing contents of a regular file do not count here: job_finish() reports them for the
-// first name only, and a write through that name repairs all names.
+// For a reporting pass: if one name of an inode differs, reports all its names. A later run that is limited to the
+// reported names needs all of them to restore the hard links. Differing contents of a regular file do not count here.
+// job_finish() reports them for the first name only, because a write through that name repairs all names.
 static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,
 			     int differs)
 {

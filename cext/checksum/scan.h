@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Describes one directory: as one digest that both sides can compare, and as a list of entries.
+// scan_folder() makes a directory's digest, by which the target compares its directory with the source's. examine()
+// reads one entry, for that digest or for the source's list of the directory.
 // memo.h explains *memo*, *stamp* and *attempt*.
 #ifndef CHECKSUM_SCAN_H
 #define CHECKSUM_SCAN_H

@@ -32,7 +32,8 @@ static int is_hole(int fd, uint64_t offset, size_t length)
 	return data < 0 ? errno == ENXIO : (uint64_t)data >= offset + length;
 }
 
-// Sends neighbouring blocks that differ: either all of them are zeros, or none is.
+// Counts adjacent blocks that differ from the target's, and sends them in one frame, unless the request has
+// SEGMENT_COUNT_ONLY. `zeros`: the blocks hold only zeros, so the frame names their range and carries no data.
 static int send_neighbours(struct job *job, uint64_t offset, const unsigned char *data, size_t length, int zeros)
 {
 	job->differing += length;
@@ -121,7 +122,8 @@ static int compare_by_reading(struct job *job, uint64_t offset, size_t want, str
 	return -1;
 }
 
-// Compares through the mapping, and reads only what seems to differ, because nothing may be sent from a mapping.
+// Compares the range in pieces of IO_SIZE, through `mapping`. Reads a piece that seems to differ, because nothing may
+// be sent from a mapping (mapping.h). Without an intact mapping, reads every piece.
 static int compare_buffers(struct job *job, uint64_t offset, uint64_t length, const struct mapping *mapping,
 			   struct scratch *scratch)
 {

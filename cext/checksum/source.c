@@ -263,8 +263,9 @@ static int take_request(struct source *source, struct frame *frame, struct reque
 	return 0;
 }
 
-// Queues a request without waiting. If the source waited here, it would not read; the target might not read either, and
-// both would hang. The target may have WINDOW requests under way, so a queue that is much longer is an error.
+// Queues a request, and never waits for room in the queue. A source that waited here would not read the connection. If
+// the target were blocked in a send, it would not read either, and both would hang. An honest target has at most WINDOW
+// requests under way, so the run fails if more than twice as many are queued.
 static int accept_request(struct source *source, struct frame *frame)
 {
 	struct request *request = calloc(1, sizeof(*request));

@@ -325,9 +325,9 @@ static void wait_for_slack(uint64_t since)
 		nanosleep(&(struct timespec){.tv_nsec = (long)(SLACK_NS - passed)}, NULL);
 }
 
-// Syncs the target's disk. Then both sides commit their memos, unless a name was unreadable. If the run has listed
-// any directory, the target waits for SLACK_NS before its own commit, so that a change after the run gets another ctime
-// than the run's last change.
+// Syncs the target's disk. Then both sides commit their memos, unless a name was unreadable. If the run has listed a
+// directory, it may have changed files. The target then commits no sooner than SLACK_NS after this call began. So a
+// change after the run cannot get the same ctime as the run's last change.
 static int make_durable(struct target *target)
 {
 	struct run *run = &target->run;

@@ -129,7 +129,8 @@ int target_set_meta(struct target *target, int fd, const struct meta *meta, cons
 struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const struct folder *folder);
-// The directory changed meanwhile: lists it again in the next sweep, or reports it after the last.
+// Call this if `name` in the directory has changed meanwhile; "" is the directory itself. Queues the directory for the
+// next sweep. In the last sweep, reports the name as CHECKSUM_CHANGING instead.
 int list_in_next_sweep(struct target *target, struct folder *folder, const char *name);
 // As list_in_next_sweep(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);

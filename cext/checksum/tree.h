@@ -61,7 +61,7 @@ struct tree_visitor {
 };
 int tree_each_prefetched(int folder, struct scratch *scratch, const struct tree_visitor *visitor, void *context);
 
-// The same for names only: no inode is looked at.
+// As tree_each(), but passes only the names, and calls no statx(). So a name may be gone when `visit` gets it.
 int tree_names(int folder, struct scratch *scratch, int (*visit)(void *context, int folder, const char *name),
 	       void *context);
 // Writes "folder/name" to `to`; a `folder` or `name` of "" is left out. -1 if it does not fit.
@@ -75,8 +75,9 @@ void read_past_cache(int fd);
 int file_digest(const struct secret *secret, int fd, uint64_t size, unsigned char *io, struct digest *digest);
 
 // xattrs.c
-// Reads all extended attributes, with ACLs, as {u16 length, name, u32 length, value}. -1 and errno. `fd` is the open
-// inode (also O_PATH), or with a name the directory that holds it.
+// Reads all extended attributes, with ACLs, into `to`, each as {u16 length, name, u32 length, value}. If `name` is
+// NULL, reads those of `fd`, which may be O_PATH. Otherwise reads those of `name` in the directory `fd`. 0, or -1 and
+// errno.
 int xattrs_read(int fd, const char *name, struct buffer *to);
 // A digest of the attributes. It does not depend on the order in which the file system lists them.
 struct digest xattrs_digest(const struct secret *secret, const struct buffer *xattrs);

@@ -24,9 +24,10 @@ enum mirror_state {
 
 enum mirror_event_kind {
 	MIRROR_EVENT_LOST, // the peer is gone; code = errno (EPIPE: it has closed the stream), text = why
-	// DATA, INODE, NAMES, WHOLE and NAME say what a change is about to touch (dirty.c). The first change in an
-	// extent gets a coarse event, and waits for mirror_confirm(number). While the peer is away, changes also get
-	// fine events.
+	// DATA, INODE, NAMES, WHOLE and NAME tell the activity log what a change is about to touch (dirty.c). A
+	// *coarse* event names an *extent*, such as 16 MiB of a file. The first change in an extent causes such an
+	// event, and waits for mirror_confirm(number). While the peer is away, changes also cause *fine* events. These
+	// name the place more exactly, and no change waits for them.
 	MIRROR_EVENT_DATA,	      // bytes [offset, offset + length) of `handle`, rounded to 16 MiB (fine: 64 KiB)
 	MIRROR_EVENT_INODE,	      // attributes of `handle`
 	MIRROR_EVENT_NAMES,	      // names in the directory `handle`, and its files up to 1 MiB with one name
@@ -122,8 +123,8 @@ void mirror_thaw(struct mirror *fs);
 // that confirms events must not call it.
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
-// Sends the modification times that are due, and waits until the peer has acknowledged everything. 0, -ETIMEDOUT, or
-// -ENOTCONN if no peer is attached.
+// Sends the modification times that the peer still lacks (times.c), and waits until the peer has acknowledged
+// everything. 0, -ETIMEDOUT, or -ENOTCONN if no peer is attached.
 int mirror_await_acks(struct mirror *fs, uint32_t timeout_ms);
 // Treats the peer as lost. The event's text is "detached": by that word the agent knows that it ended the stream
 // itself.
@@ -137,8 +138,9 @@ int mirror_next_events(struct mirror *fs, struct mirror_event *events, int room)
 int mirror_checkpoint(struct mirror *fs);
 // Says that the activity log has all events up to `number` durably. The changes that wait for them go on.
 void mirror_confirm(struct mirror *fs, uint64_t number);
-// Makes the data path report every extent again. MIRROR_EVENT_REPORTING_AGAIN gives the moment, between two changes,
-// from which it does. The thread that confirms events must not call this either.
+// Makes the data path forget which extents it has reported, so the next change in each extent causes an event again.
+// The data path forgets them between two changes, and marks that moment with MIRROR_EVENT_REPORTING_AGAIN. The thread
+// that confirms events must not call this.
 void mirror_report_again(struct mirror *fs);
 void mirror_read_stats(struct mirror *fs, struct mirror_stats *stats);
 

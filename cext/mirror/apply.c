@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Applies one frame below the directory. wire_check_payload() has checked that its file names have no slash, and are
-// neither "." nor "..".
+// The secondary applies one frame to its copy. A frame names an inode by its *fid*, a number that the primary chose
+// (wire.h). wire_check_payload() has checked that the frame's file names have no slash, and are neither "." nor "..".
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -30,7 +30,7 @@ static int part_of(const struct job *job)
 	return part_below(&job->receiver->parts, handle_part(&job->on->handle), job->name);
 }
 
-// Writes the path of `name` in `dir`. If it is too long, its deepest directories are left out, as in exclude.c.
+// Writes the path of `name` in `dir`. If it does not fit, cuts off the end of the directory's path, and keeps `name`.
 static void path_of(const struct bound_inode *dir, const char *name, char path[EXCLUDE_PATH_BYTES])
 {
 	const char *above = dir->path ? dir->path : "";
@@ -291,7 +291,8 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 	job.frame = frame;
 	job.on = job.other = NULL;
 	error = prepare(&job, payload);
-	// The kernel also calls a handle stale if the disk cannot read its inode.
+	// WIRE_HAS_NAME says that the inode must exist here. So this ESTALE counts as a disk error: the kernel also
+	// gives ESTALE for a file handle whose inode the disk cannot read.
 	if (error == -ESTALE && frame->flags & WIRE_HAS_NAME)
 		return -EIO;
 	// Any other ESTALE: the inode has lost its last name, and `open_limit` did not allow keeping it open. It is

@@ -307,9 +307,9 @@ static void after_xattr(struct mirror *fs, struct inode *inode, int fd, bool dro
 	atomic_store(&inode->mode, st.st_mode);
 }
 
-// XFS and Btrfs take more attributes than a resync can list or carry. Refuse those, as ext4 does when it has no room.
-// The kernel locks the inode for a change of its attributes, so none is added between counting and setting.
-// 0 or -errno.
+// Sets an extended attribute. Fails with ENOSPC if the file's attributes would then be more than a resync can list or
+// carry. XFS and Btrfs would accept that many; ext4 itself gives ENOSPC when it has no room. The kernel locks the inode
+// for a change of its attributes, so none is added between counting and setting. 0 or -errno.
 static int set_within_limits(int fd, const struct change *change)
 {
 	char names[XATTR_LIST_MAX];

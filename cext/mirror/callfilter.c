@@ -237,8 +237,8 @@ static void allow_if(struct program *program, int call, int number, uint16_t tes
 	verdict(program, ALLOWED);
 }
 
-// Gives this system call the verdict `listed` (ALLOWED or REFUSED) if an argument is among `values`, else the other
-// one.
+// Gives this system call the verdict `listed` (ALLOWED or REFUSED) if its argument `number`, counted from 0, is among
+// `values`. Otherwise gives it the opposite verdict.
 static void by_list(struct program *program, int call, int number, const uint32_t *values, size_t count,
 		    uint32_t listed)
 {
@@ -250,10 +250,10 @@ static void by_list(struct program *program, int call, int number, const uint32_
 	verdict(program, listed);
 }
 
-// A handle opens any file of the file system that a descriptor is on. So only the descriptors in `allowed`, which
-// are on the replicated directory, may be used: the receiver's folder and /usr are usually on the server's root file
-// system. The process cannot put another file behind the numbers of these descriptors: it may not close them, and may
-// not call dup2(), dup3() or close_range().
+// open_by_handle_at() can open any file of the file system that its descriptor is on. So the filter accepts only the
+// descriptors in `allowed`, which are on the replicated directory. A descriptor of the receiver's folder or of /usr
+// would usually open the server's whole root file system. The process cannot put another file behind the allowed
+// numbers: it may not close them, and may not call dup2(), dup3() or close_range().
 static void limit_handles(struct program *program, const struct parts *allowed)
 {
 	uint32_t fds[1 + PARTS_MAX];

@@ -5,8 +5,8 @@
 
 #include "../parts.h"
 
-// From now on this process can make only the system calls that a receiver needs. It can open files by handle only
-// through the descriptors of `copy`, and it cannot close or replace those. 0 or -errno.
+// Limits this process, for good, to the system calls that a receiver needs. `copy` holds descriptors of the replicated
+// directories. The process can open files by handle only through these, and cannot close or replace them. 0 or -errno.
 int callfilter_install(const struct parts *copy);
 
 #endif

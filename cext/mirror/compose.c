@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Makes the root of a mirror of several directories (parts.h). A thread builds it in a mount namespace of its own, so
-// no other process sees it half made, and a crash leaves no mount behind. What remains is a descriptor. This needs
-// Linux 5.12.
+// Makes the root of a mirror of several directories (../parts.h): a read-only tmpfs in which each directory is
+// bind-mounted. A thread builds the root in a mount namespace of its own. So no other process sees it half made, and a
+// crash leaves no mount behind. The caller gets a descriptor of the root, which has no path. This needs Linux 5.12.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // The *cage* is the sandbox of the process that applies what the peer sends.
 // After mirror_confine() that process sees a file system of its own:
-// read-only copies of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py names.
-// Most of /proc would lead to the host's files. The process reaches the replicated directory and `receiver_folder` only
-// through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not lead out of them. All
-// mounts in the cage are nodev. The process loses its descriptors of other files, but keeps pipes and sockets.
+// read-only bind mounts of what programs need, a small tmpfs for temporary files, and of /proc only what confine.py
+// names. Most of /proc would lead to the host's files. The process reaches the replicated directory and
+// `receiver_folder` only through descriptors that it already has. Their mounts are nosuid and noexec, and ".." does not
+// lead out of them. All mounts in the cage are nodev. The process loses its descriptors of other files, but keeps pipes
+// and sockets.
 // The process keeps the capabilities that it needs to create files with any owner, mode and attributes. One of them,
 // CAP_SYS_ADMIN, is there for attributes trusted.* and security.*, but allows much more, so a seccomp filter refuses
 // every system call that is not on a list (callfilter.c).
@@ -81,10 +82,12 @@ static int replace_with_copy(int fd)
 	return opened < 0 || dup3(opened, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
-// Makes `fd` refer to `empty`, unless it is a pipe or a socket. One inherited file carries the agent's lock (flock).
-// This process must go on holding it, so that a restarted agent waits until this process can no longer write to the
-// directory. A mapping holds the lock without a descriptor, so each regular file that was open for reading and writing
-// is mapped first, without access. The process can then neither change the file nor unlock it for the agent.
+// Makes `fd` refer to `empty`, unless `fd` is a pipe or a socket.
+//
+// One inherited file carries the agent's lock (flock). This process must go on holding that lock, so that a restarted
+// agent waits until this process can no longer write to the directory. A mapping holds the lock without a descriptor.
+// So this function first maps, with PROT_NONE, each regular file that is open for reading and writing. Without the
+// descriptor the process can neither change the file nor release the lock, which it shares with the agent.
 static int replace_with_empty(int fd, int empty)
 {
 	struct statfs fs;
@@ -120,7 +123,8 @@ static int give_up_files(const struct confine_config *config)
 	return error;
 }
 
-// Opens the replicated directory once more, for file handles: the filter allows handles only with these descriptors.
+// Opens the replicated directories once more, and installs the seccomp filter. The filter allows open_by_handle_at()
+// only with these new descriptors.
 static int filter_calls(int root)
 {
 	static struct parts copy;

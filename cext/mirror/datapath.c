@@ -16,7 +16,7 @@ static int thread_start(pthread_t *thread, void *(*run)(void *), void *context)
 	sigset_t all, before;
 	int error;
 
-	// Python's threads handle signals. The data path's threads get only WAKE_SIGNAL, which ends a worker.
+	// Python's threads handle signals. The new thread gets only WAKE_SIGNAL, which interrupts a worker's read().
 	sigfillset(&all);
 	sigdelset(&all, WAKE_SIGNAL);
 	pthread_sigmask(SIG_SETMASK, &all, &before);
@@ -185,8 +185,9 @@ static int check_stream_id(struct mirror *fs, uint64_t stream_id)
 	return !stream_id || stream_id == fs->stream_id ? -EINVAL : 0;
 }
 
-// Returns the suspended operations. The caller may answer them, because the resync has sent their changes to the peer.
-// It may answer fsyncs, too: the peer syncs its disk before its copy counts as in sync.
+// Enters MIRROR_PAIRED and starts the stream's two threads. `*code` gets 0 or -errno.
+// Returns the operations that have waited without a peer. The caller may answer them, because the resync has sent their
+// changes to the peer. It may answer fsyncs, too: the peer syncs its disk before its copy counts as in sync.
 static struct pending *begin_stream(struct mirror *fs, struct transport transport, uint64_t stream_id, uint64_t epoch,
 				    int *code)
 {

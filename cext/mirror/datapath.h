@@ -3,14 +3,15 @@
 //
 // Order: the kernel holds an operation's inode locks until the data path replies, and the data path replies only after
 // the operation's frames are in the stream. So the stream has the order of the local changes wherever that matters.
-// Four things are not under these locks and have locks of their own. copy_file_range reads a file to which others may
-// be writing: see inode_stripe(). Asynchronous O_DIRECT writes may overlap: see begin_writing(). An O_TMPFILE file
-// inherits from a directory that others may be changing: see make_nameless(). Frames need the names of other inodes, so
-// `stream_lock` guards inode->parent and inode->name. These two fields show the names that the peer has after the last
-// frame; the disk may already have newer names.
+// The kernel's locks are not enough in four cases, so the data path has locks of its own:
+// - copy_file_range reads a file to which others may be writing: see inode_stripe().
+// - Asynchronous O_DIRECT writes may overlap: see begin_writing().
+// - An O_TMPFILE file inherits from a directory that others may be changing: see make_nameless().
+// - Frames need the names of other inodes, so `stream_lock` guards inode->parent and inode->name. These two fields
+//   show the names that the peer has after the last frame; the disk may already have newer names.
 //
-// If an atomic field orders other accesses, its comment names them. Any other atomic is only a number, and orders
-// nothing.
+// An atomic field *orders* other accesses if a thread that loads it relies on what another thread did before storing
+// it. The field's comment then names those accesses. Any other atomic field is only a number, and "orders nothing".
 #ifndef FARM_MIRROR_DATAPATH_H
 #define FARM_MIRROR_DATAPATH_H
 
@@ -56,7 +57,8 @@ struct inode {
 	uint64_t bound;			      // id of the stream in which the peer knows `fid`
 	uint64_t ino;			      // as programs see it
 	struct mirror_handle handle;
-	// O_PATH unless `is_open`; -1: opened by handle when needed. adopt() sets the number once.
+	// A descriptor that stays open; O_PATH unless `is_open`. -1: the inode is opened by handle when needed. Once
+	// adopt() has set it, the descriptor's number never changes.
 	atomic_int kept_fd;
 	atomic_int uses; // counts reads and writes, and orders nothing. After many, inode_open() keeps the file open
 	// `kept_fd` can read and write. inode_open() stores this flag after `kept_fd`, and loads it before `kept_fd`.
@@ -211,7 +213,7 @@ struct worker {
 int events_start(struct event_ring *ring);
 void events_free(struct event_ring *ring);
 uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // returns the event's number
-// event_put() for an event that has only a code and a text.
+// event_put() for an event that has only a kind, a code and a text.
 void event_say(struct mirror *fs, int kind, int code, const char *text);
 // The next two functions return `error`. They tell Python if `error` means that this node's disk fails.
 // For the result of a sync:
@@ -227,7 +229,7 @@ void event_wait(struct event_ring *ring, uint64_t number);
 // exclude.c
 // Whether a pattern matches this name. Does not look at `parent->excluded`.
 bool excluded_name(struct mirror *fs, struct inode *parent, const char *name);
-// Whether a pattern names something below this directory by its path: a move would change what is excluded.
+// Whether a pattern names a path below `name`. If so, a move from or to `name` would change what is excluded.
 bool excluded_below(struct mirror *fs, struct inode *parent, const char *name);
 
 // tree.c: names as of the last frame in the stream. stream_lock held.
@@ -281,12 +283,13 @@ struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
 // The inode number that programs see: `ino`, made distinct for each directory of the mirror (../parts.h).
 uint64_t inode_ino(int part, uint64_t ino);
-// Keeps writes out of a file while it is copied: a write holds this lock for reading, and so does the removal of the
-// file's name; copy_file_range, fallocate and setattr hold it for writing. 256 locks serve all files.
-// Changes of extended attributes hold it for writing, too, and O_TMPFILE holds its directory's lock for reading.
+// The inode's *stripe*: one of 256 locks that all inodes share. It gives the frames of two conflicting operations the
+// order in which this node carried the operations out.
+// Held for reading by: a write, the removal of the file's name, and O_TMPFILE (which takes its directory's stripe).
+// Held for writing by: copy_file_range, fallocate, setattr, and changes of extended attributes.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
 // The inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is always needed.
-// Counts one look-up for the kernel.
+// Adds 1 to the inode's `lookups`. The caller must name the inode in a reply to the kernel, or call inode_forget().
 int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		  struct inode **out);
 // The same for an O_PATH descriptor, which it takes over.
@@ -370,8 +373,8 @@ void fill_attr(struct fuse_attr *attr, const struct stat *st);
 void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *inode, const struct stat *st);
 
 // files.c
-// change_run() for a change of a file's data. `make` gets a pointer to the file's descriptor as its context, and gives
-// the descriptor to inode_put().
+// Opens the file and calls change_run(), for a change of the file's data. `make` gets a pointer to the descriptor as
+// its context, and must give the descriptor to inode_put().
 void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make);
 // Clears set-user-ID and set-group-ID bits here and at the peer, as the kernel does for writers without CAP_FSETID.
 void clear_setid_bits(struct worker *worker, struct inode *inode);

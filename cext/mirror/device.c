@@ -201,7 +201,8 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 {
 	worker->in = (struct fuse_in_header *)request;
 	worker->body = request + sizeof(*worker->in);
-	// The reply is built here. It may overwrite a write's data, but no name: names lie earlier in the buffer.
+	// Request and reply share one buffer. The reply may overwrite a write's data, but the request's names lie
+	// before the reply.
 	worker->reply_buffer = worker->memory + 3 * PAGE;
 	request[size] = 0;
 	serve(worker);

@@ -7,9 +7,11 @@
 // costs one event. After a crash everything that coarse events named is compared.
 //
 // *Fine* events name 64 KiB of a file, its attributes, one name, or all of a file, for example at a truncate, rename or
-// link. They come in addition while the peer is away, and no change waits for them. A resync sends what
-// the fine events name, and the attributes, whole files and names that coarse events named while the peer was away. It
-// also compares the extents that coarse events named between the last checkpoint and the loss of the peer.
+// link. While the peer is away, a change gets fine events in addition to its coarse event. No change waits for them.
+//
+// A resync sends what the fine events name. It also sends the attributes, whole files and names that coarse events
+// named while the peer was away. It compares the extents that coarse events named between the last checkpoint and the
+// loss of the peer.
 //
 // Because a directory covers small files only, a file is reported as a whole when it outgrows 1 MiB, gets a further
 // name, or is renamed, truncated or removed while it is large. So is a file of which one change touches more than
@@ -27,8 +29,9 @@
 #define FINE_SHIFT   16
 #define MANY_BYTES   (16ull << 30) // a larger change is reported as a change of the whole file
 
-// Every extent is reported again when a checkpoint begins, after mirror_report_again(), and at each change of
-// fs->state, as when the peer comes or goes. Each of these begins a new *round* of reports.
+// Forgets what was reported of the inode in earlier rounds, so that its extents are reported again. A new *round* of
+// reports (not a resync's round) begins with each checkpoint, at mirror_report_again(), and at each change of
+// fs->state, as when the peer comes or goes.
 static void forget_old_reports(struct mirror *fs, struct inode *inode)
 {
 	if (inode->reported_round == fs->report_round)
@@ -198,8 +201,9 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// Reports the file that loses this name, if it has further names, or is a regular file that is large or that a rename
-// moves or replaces. Sets `*deep` if it is a directory. 0 or -errno.
+// `name` is about to be removed, or (`is_renamed`) to be the source or target of a rename. If it names a directory,
+// this only sets `*deep`. Any other file is reported as a whole if it has further names. A regular file is also
+// reported as a whole if it is above 1 MiB, or if `is_renamed`. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
@@ -240,9 +244,9 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 // name and size, which the peer gets. 2. A power loss brings the old file back here. 3. A resync compares only the
 // sizes.
 //
-// A resync addresses a file by one name. If that name goes meanwhile, the resync may skip the file, or write another
-// file's contents into it. So while the peer is away, a file that loses one of several names is reported as a whole.
-// When the resync next sends what has changed meanwhile, it compares the file under a remaining name.
+// A resync addresses a file by one name. If a program removes that name during the resync, the resync may skip the
+// file, or write another file's contents into it. So while the peer is away, a file that loses one of several names is
+// reported as a whole. The resync's next round then compares the file under a remaining name.
 int dirty_remove(struct mirror *fs, struct inode *dir, const char *name, bool is_directory)
 {
 	bool name_is_enough = is_directory || (is_paired(fs) && is_small_at(fs, dir, name));

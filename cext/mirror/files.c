@@ -29,7 +29,8 @@ void change_data(struct worker *worker, struct inode *inode, uint64_t offset, ui
 	int fd = inode_open(worker->fs, inode, true), error = fd < 0 ? fd : range_fits(fd, offset + length);
 	bool is_kept = fd == inode->kept_fd;
 
-	// Checked first: the peer gets the data before the local file, and must not get what this node then refuses.
+	// Refuse before anything is sent. A write goes to the peer before it goes to the local file, and the peer must
+	// not get a write that this node then refuses.
 	if (error)
 		reply(worker, event_after_io(worker->fs, error), NULL, 0);
 	else if (change_run(worker, &(struct change_plan){MIRROR_EVENT_DATA, inode, offset, length, make, &fd}))
@@ -54,8 +55,8 @@ void do_read(struct worker *worker)
 	      got < 0 ? 0 : (size_t)got);
 }
 
-// Whether the file's group is the caller's own. If so, the set-group-ID bit may stay, unless the group may execute the
-// file. The caller's supplementary groups do not count, because the request does not name them.
+// Whether the file's group is the caller's own. If so, clear_setid_bits() keeps the set-group-ID bit of a file without
+// S_IXGRP. The caller's supplementary groups do not count, because the request does not name them.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;
@@ -136,7 +137,8 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 	AUTO_FREE char *data = bulk_alloc(size ? size : 1);
 	ssize_t got = data ? read_fully(fd, data, size, offset) : -1;
 	// If the disk cannot read the range either, only the peer has these contents. Do not drop the peer then: it
-	// must stay in sync, so that it can take over. An XFS that has shut down does not even tell a size.
+	// must stay in sync, so that it can take over. That holds even if fstat() fails, too, as it does on an XFS that
+	// has shut down.
 	bool has_failed = got < 0 && data && event_after_io(fs, -errno) == -EIO;
 	struct stat st;
 	struct change change = {.frame = {.op = WIRE_TRUNCATE}, .inode = inode};

@@ -38,7 +38,8 @@ static inline int handle_part(const struct mirror_handle *handle)
 // Opens a file to read or write it. `path` is an O_PATH descriptor of the file, or -1. If the handle is stale, the file
 // is opened through `path`. Some file systems call a handle stale when the file has lost its last name.
 int handle_open_data(const struct parts *parts, const struct mirror_handle *handle, int path, int flags);
-// As inode_lookup with O_PATH. But if `dir` is the root of several directories, `name` may be a part (parts.h).
+// As inode_lookup() with O_PATH; `part` is the part in which `dir` is. But if `dir` is the root of several directories
+// and `name` names a part, this opens that part, although it is another mount.
 int inode_enter(const struct parts *parts, int part, int dir, const char *name);
 
 int inode_stat(int fd, struct stat *st);

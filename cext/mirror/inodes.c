@@ -7,8 +7,9 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// Look-ups keep at most this many inodes open. Others are opened by handle for each operation (about 1.5 us). Files
-// that are used often may exceed this by half, and files that lose their name are always kept open.
+// A look-up keeps its inode open only while fewer than this many inodes are open. Other inodes are opened by handle for
+// each operation (about 1.5 us). For files that are used often the limit is 50 % higher. Files that lose their name are
+// always kept open.
 #define OPEN_PATHS 32768
 
 // A file stays open after this many uses (reads, writes, syncs, seeks), if OPEN_PATHS allows it. Before that it is
@@ -199,8 +200,8 @@ int inode_open(struct mirror *fs, struct inode *inode, bool writes)
 
 	if (atomic_load(&inode->is_open))
 		return inode->kept_fd;
-	// `open_limit` is at most half of the process's limit. So a quarter of all descriptors stays free for files
-	// that are opened for one operation.
+	// `open_limit` is at most half of the process's limit, and this keeps up to 1.5 times `open_limit` open. That
+	// leaves a quarter of all descriptors for files that are opened for one operation.
 	keep = atomic_fetch_add(&inode->uses, 1) >= KEEP_AFTER_USES && fs->open_paths < fs->open_limit / 2 * 3;
 	fd = handle_open_data(&fs->parts, &inode->handle, inode->kept_fd, writes || keep ? O_RDWR : O_RDONLY);
 	if (fd < 0 && keep && !writes)

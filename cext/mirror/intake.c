@@ -7,8 +7,9 @@
 #include <string.h>
 #include "receiver.h"
 
-// Bytes of one read: two frames of a large write. They are still in the CPU's cache when they are written, and no part
-// of a third frame has to be moved.
+// One read takes at most this many bytes: exactly two frames of a large write. Their data are then still in the CPU's
+// cache when the receiver writes them to the file. And take_in() need not move a part of a third frame to the start of
+// the buffer.
 #define READ_BYTES (2 * (WIRE_CHUNK + sizeof(struct frame)))
 #define ACK_EVERY  (1 << 20) // after this many applied bytes an ack is sent, even if no program waits
 #define FRAME_COST 4096	     // added to each frame's size for ACK_EVERY: small frames take time, too

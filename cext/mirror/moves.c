@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Operations on names that make no inode: link, unlink, rmdir, rename. Before an inode loses the name that the data
-// path knows, the data path tells the peer the inode's number (fid). So later writes through the inode's other names
-// still reach the peer.
+// Operations on names that make no inode: link, unlink, rmdir, rename. The data path knows one name of each inode. If
+// an inode loses that name and has others, the data path first tells the peer the inode's number (fid), and then sends
+// the removal. So later writes through the inode's other names still reach the peer.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -31,7 +31,8 @@ void fill_attr(struct fuse_attr *attr, const struct stat *st)
 	};
 }
 
-// The kernel may remember names and attributes forever, because every change of the directory goes through it.
+// The kernel may cache names and attributes forever, because every change to the backing directory comes through this
+// mount.
 void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *inode, const struct stat *st)
 {
 	*out = (struct fuse_entry_out){.entry_valid = FOREVER_S, .attr_valid = FOREVER_S};

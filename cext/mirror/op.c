@@ -8,7 +8,8 @@
 #include <unistd.h>
 #include "datapath.h"
 
-// 0 or -errno. ENOENT: the caller is gone, and the kernel did not count a look-up of the inode in the reply.
+// Writes a reply to the kernel. 0 or -errno. ENOENT: the kernel no longer waits for this reply. If the reply names an
+// inode, the kernel has then counted no look-up of that inode.
 static int answer(int device, uint64_t unique, int error, const void *data, size_t size)
 {
 	struct fuse_out_header head = {.unique = unique, .error = error};

@@ -16,8 +16,8 @@
 #define WRITTEN_PIECE  (1u << 16) // bytes
 #define WRITTEN_PIECES (1u << 24) // beyond 1 TiB the numbers begin again
 
-// A bit for each piece. note_written() sets it after the write, and pairs with receiver_written(), which clears it
-// before the trial reads the piece. So a write that the trial has missed leaves its bit set for the next call.
+// A bit for each piece. note_written() sets the bit after the write. receiver_written() clears it before the trial
+// reads the piece. So a write that the trial has missed leaves its bit set for the next receiver_written().
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
 static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
 // 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and is_paused() loads it under
@@ -67,8 +67,8 @@ bool wait_pausable(struct receiver *receiver, bool (*wait)(struct receiver *))
 void receiver_pause(uint32_t ms)
 {
 	atomic_store(&paused_until_ns, ms ? steady_ns() + ms * 1000000ull : 0);
-	// The thread that reads the stream (threads.c) holds `applying` while it applies frames. It lets the lock go
-	// when it has applied them, or while it waits for the disk. So taking the lock waits for that.
+	// Wait until no frame is being applied. The thread that reads the stream (threads.c) holds `applying` while it
+	// applies frames. It releases the lock when it has applied them, and in wait_pausable().
 	if (ms) {
 		HOLD_LOCK(&applying);
 	}

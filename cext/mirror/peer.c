@@ -27,8 +27,8 @@ struct pending *peer_take_pending(struct mirror *fs)
 	return list;
 }
 
-// Answers the operations in the list. stream_lock must not be held, because a reply may forget an inode. A checkpoint
-// that was not done when the peer was lost gets no event.
+// Answers the operations in the list. stream_lock must not be held: op_done() may call inode_forget(), which takes it.
+// This only frees a checkpoint's item; MIRROR_EVENT_CHECKPOINT comes from take_durable() alone.
 void peer_finish(struct mirror *fs, struct pending *list, int error)
 {
 	for (struct pending *pending = list, *next; pending; pending = next) {
@@ -264,8 +264,9 @@ static void watch_peer(struct mirror *fs)
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit)
 		drop_peer(fs, ETIMEDOUT, full ? full : "one write or sync has taken the peer's disk too long");
-	// A peer with a slow disk is silent for 0.6 s at most (twice ALIVE_MS). The next test allows 2/5 of the
-	// limit, which is 0.6 s for a limit of 1.5 s. With a lower limit, a slow disk may be reported as silence.
+	// Tell a silent peer from a slow disk. A peer with a slow disk still answers at least every 0.6 s (twice
+	// ALIVE_MS). The next test calls a peer silent after 2/5 of `peer_ms`. If `peer_ms` is below 1.5 s, that is
+	// less than 0.6 s, so a slow disk may be reported as silence.
 	else if (is_news && silent > limit * 2 / 5)
 		event_say(fs, MIRROR_EVENT_SLOW, 0, "the peer does not answer, and changes wait for it");
 	else if (is_news)

@@ -28,7 +28,7 @@ struct bound_inode { // an inode that the primary may name by its number `fid`
 	uint32_t type; // S_IFMT
 	int fd;	       // O_PATH or, if `writable`, for reading and writing; -1: opened by handle when needed
 	bool writable;
-	char *path; // of a directory, if something is excluded: see excluded_here()
+	char *path; // only for a directory, and only if the mirror excludes names: see excluded_here() in apply.c
 };
 
 struct sync_job { // an fsync that must be done

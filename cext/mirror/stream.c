@@ -283,11 +283,11 @@ static int payload_of(struct change *change, struct iovec parts[3])
 // Binds the inode: stream_bind() tells the peer which file the inode's fid stands for. Returns whether the peer knows
 // the fid now, so that a change to the inode can be sent.
 //
-// Binding needs a name. If the inode lost its last name before the peer learned its fid, the peer neither has nor needs
-// it: the inode vanishes when programs close it. If the inode has only names that the data path does not know
-// (unknown_names.c), or may have such names, this drops the peer, and a resync must send the change. If this node's
-// disk has failed, `op` fails instead: the peer must stay in sync, so that it can take over. (For a change's second
-// inode, send_change() drops the peer all the same.)
+// Binding needs a name. If the data path knows none, there are three cases:
+// - The inode has no name on the disk either. The peer does not need it: it vanishes when programs close it.
+// - The inode has, or may have, other names (unknown_names.c). This drops the peer, and a resync must send the change.
+// - This node's disk fails (EIO). Then `op` fails, and the peer stays in sync, so that it can take over.
+// If the inode is `change->other`, send_change() drops the peer in all three cases.
 static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode, struct op *op)
 {
 	int has_names = 0;

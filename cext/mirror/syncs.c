@@ -8,7 +8,7 @@
 #include <unistd.h>
 #include "receiver.h"
 
-// Overwrites the start of the flag file, which needs no room: the agent has made that file (see flagfile.py).
+// This works on a full disk, too: the agent has made the flag file (flagfile.py), and this only overwrites its start.
 void distrust_copy(const struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// Sends modification times. A write at the peer sets the time by the peer's clock. The primary's time follows when the
-// file is synced or the kernel forgets it, at a checkpoint, in mirror_await_acks(), and once a second. Sending it with
-// every write would cost each node one more system call per write.
+// Sends modification times. When the peer applies a write, its file gets a time from the peer's clock. The primary
+// sends its own time later: at an fsync of the file (not at fdatasync), when the kernel forgets the inode, at a
+// checkpoint, in mirror_await_acks(), and once a second. Until then the inode is *listed* in fs->times. Sending the
+// time with every write would cost each node one more system call per write.
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include "datapath.h"

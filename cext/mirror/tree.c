@@ -50,8 +50,8 @@ void tree_name(struct mirror *fs, struct inode *inode, struct inode *parent, con
 	parent->refs++; // before tree_unname(), because `parent` may also be the inode's old parent
 	tree_unname(fs, inode);
 	if (!copy) {
-		// Without memory the inode has no known name (unknown_names.c). Its old name would lead to another
-		// file.
+		// No memory: the inode is left without a known name (unknown_names.c). It must not keep its old name,
+		// which may lead to another file now.
 		parent->refs--;
 		return;
 	}

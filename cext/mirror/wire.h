@@ -19,7 +19,7 @@
 
 enum wire_op {
 	WIRE_PING = 1, // changes nothing; its ack shows the primary that the secondary is alive
-	WIRE_BIND,     // `other` is the inode that has the payload's name in directory `fid`
+	WIRE_BIND,     // gives the fid `other` to the inode that has the payload's name in directory `fid`
 	WIRE_UNBIND,   // `fid` is not used again
 	WIRE_CREATE,   // makes the regular file `other` in directory `fid`; uses name, mode, umask, uid, gid
 	WIRE_MKDIR,
@@ -74,7 +74,7 @@ struct frame {
 	uint32_t name_len; // first name
 	uint32_t second_len;
 	uint64_t unused; // fills the header up to 128 bytes: bulk.h says what copies to odd addresses cost
-	uint64_t sum;	 // XXH3-64, seeded with the stream's id, of the payload and then of this header
+	uint64_t sum;	 // XXH3-64 of header and payload, seeded with the stream's id: see wire_frame_sum()
 };
 
 enum ack_kind {

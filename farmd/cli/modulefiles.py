@@ -186,7 +186,8 @@ def remove(
     refuse_other_edits(session, config, module)
     client, then = session.client(), ""
     try:
-        if client.compare_configuration(module=module).data["difference"]:  # Else farmd does not know these files.
+        # A dry run of the removal. It changes nothing if the module was never applied; then there is nothing to stop.
+        if client.compare_configuration(module=module).data["difference"]:
             where = "all servers" if _takes_orders(config) else "this server"
             then = without_farmd(client.module(module).data, _my_copy(client, module), where)
             if _takes_orders(config):

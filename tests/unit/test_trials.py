@@ -224,7 +224,7 @@ def test_clones_on_one_disk_need_room_for_all_of_them(tmp_path: Path, monkeypatc
     monkeypatch.setattr("farmd.mirror.node.clone.os.statvfs", lambda _: room)
 
     check_room(clones[:1])
-    with pytest.raises(Refused, match="a second copy needs"):
+    with pytest.raises(Refused, match="clone of the data needs"):
         check_room(clones)
     room.f_blocks = 1 << 30
     with pytest.raises(Refused, match="less than 5% of this disk is free"):

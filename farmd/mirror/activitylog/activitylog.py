@@ -39,7 +39,7 @@ class ExtentState(StrEnum):
     CLEAN = "clean"
     """The log does not name it."""
     HOT = "hot"
-    """The extent has had a coarse event. Since then neither `ActivityLog.cool` nor a checkpoint has covered it."""
+    """The extent has had a coarse event. No checkpoint has covered that, and `ActivityLog.cool` has not cooled it."""
     DIRTY = "dirty"
     """The extent is not hot, and the log names some of its blocks. The next round of a resync takes those blocks."""
     TAKEN = "taken"
@@ -156,7 +156,7 @@ class ActivityLog:
     # ---- events ----
 
     def reached(self, number: int) -> None:
-        """The calls that follow belong to the event with this number."""
+        """Note that the calls that follow belong to the data path's event `number`."""
         self._number = max(number, self._number)
 
     def note_coarse(self, extent: Extent, where: Place | None = None) -> None:
@@ -172,7 +172,7 @@ class ActivityLog:
             self._write(Mark(extent, self._marked_blocks(extent), True))
 
     def fine(self, extent: Extent, mask: int, where: Place | None = None) -> None:
-        """Blocks of `extent` change while the peer is away. The extent, or its directory, is hot already."""
+        """Note a fine event: the blocks `mask` of `extent` change. The extent, or its directory, is hot already."""
         if self._skips():
             return
         self._note(extent, where)
@@ -225,7 +225,7 @@ class ActivityLog:
     # ---- a resync ----
 
     def take(self) -> Batch:
-        """Take all differences for one round of a resync. Call `cool` first.
+        """Hand all differences to one round of a resync. Call `cool` first.
 
         The journal keeps them until `forget_sent`.
         """
@@ -250,7 +250,8 @@ class ActivityLog:
     def cool(self) -> None:
         """Replace the coarse mark of each hot extent by a fine mark. An extent in which nothing differs leaves the log.
 
-        An extent that was hot when the peer was lost keeps its coarse mark until a resync has compared it.
+        A *suspect* extent keeps its coarse mark until a resync has compared it. An extent becomes suspect if it is hot
+        when the peer is lost, or when `_recover` reads it from the journal and cannot tell which blocks differ.
 
         Call it at the event REPORTING_AGAIN: no change is under way then, and the data path reports every extent again
         afterwards. Or call it after the mount's last change. While the peer is attached this method does nothing.

@@ -56,7 +56,10 @@ class InodePaths:
         return self._folders[handle]
 
     def paths_and_folders(self, extents: Iterable[Extent]) -> tuple[set[bytes], set[bytes]]:
-        """The paths of NAME extents, and the directories of NAMES extents, without what is gone. Raises Unfindable."""
+        """The paths of NAME extents, and the directories of NAMES extents. Raises Unfindable.
+
+        Leaves out an extent whose directory is gone. The path of a NAME extent itself need not exist.
+        """
         paths, folders = set[bytes](), set[bytes]()
         for extent in extents:
             if extent.kind is ExtentKind.NAME:

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The format of the journal, the activity log's file: two halves of fixed size, written in blocks of 4 KiB.
 
-A half holds one *edition*: a dump of the whole bitmap, then lines that change it. The next edition begins in the other
-half when this one is three quarters full, or when the log needs a dump, as at each mount.
+The *bitmap* holds all marks of the log. A *line* is one binary entry of the journal (`extents.Line`). A *dump* is the
+whole bitmap, written as lines.
+
+A half holds one *edition*: a dump, then lines that change the bitmap. The next edition begins in the other half when
+this one is three quarters full, or when the log needs a dump, as at each mount.
 
 The reader takes the newest half whose dump is intact, and applies its blocks up to the first bad one. No block is
 written twice in one edition, so a write that a crash interrupts spoils only its own block. No change relied on that
@@ -44,7 +47,7 @@ The handle and the mask follow. A LastSeen has the file's directory and name in 
 """
 _EVERYTHING, _LAST_SEEN = 0, 255
 _COMPARE, _OFF = 1, 2
-"""Flags of a Mark, and of an EverythingMark."""
+"""The flags of a line. `_COMPARE`: `Mark.compare` is true. `_OFF`: `EverythingMark.on` is false."""
 _LINES_BYTES = JOURNAL_BLOCK_BYTES - _HEAD.size
 """How many bytes of lines fit into one block."""
 _MOST_BAD_BLOCKS = 8

@@ -80,7 +80,7 @@ class JournalFile:
 
 
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
-    """The journal, ready for `begin`, and the bitmap that it holds; None if it is new or damaged. Raises OSError.
+    """The journal, ready for `begin`, and its bitmap. The bitmap is None for a new or damaged file. Raises OSError.
 
     A damaged file is replaced, because the writer then counts editions from 0 again. If the file were kept, a reader
     could take one of its old editions for the newest.

@@ -1,13 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the activity log of a mounted directory: what a change may touch is in the journal before the change begins.
 
-The first thread writes the data path's events to the journal and confirms them. Changes wait for that. The second
-thread keeps the number of hot extents low, by a checkpoint of both nodes, or by `ActivityLog.cool` while the peer is
-away. One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for
-the first thread.
+An *extent* is what one entry of the log covers, such as 16 MiB of a file. The first change in an extent makes it *hot*:
+the journal gets a *coarse* mark, which says that any part of the extent may differ. After a crash, a resync must
+compare each hot extent in full. An extent stops being hot in one of two ways:
 
-A *checkpoint* syncs both disks. Before the log forgets what was synced, both nodes raise their *tally*, a number in
-their records: see `farmd.mirror.protocol.tally`.
+- While the peer is attached, a *checkpoint* syncs both disks, and the log forgets what was synced. Before the log
+  forgets, both nodes raise their *tally*, a number in their records: see `farmd.mirror.protocol.tally`.
+- While the peer is away, the log *cools* the extent: it replaces the coarse mark by *fine* marks, which say exactly
+  what has changed. `ActivityLog.cool` says which extents keep their coarse mark.
+
+`LogKeeper` has two threads. The first writes the data path's events to the journal, and then *confirms* them: it tells
+the data path that the waiting changes may begin. The second keeps the number of hot extents low, in those two ways.
+One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for the
+first thread.
 """
 
 from __future__ import annotations
@@ -36,7 +42,7 @@ After a crash, a resync compares all extents that changed since the last checkpo
 COOL_S = 5.0
 """Time between two calls of `ActivityLog.cool` while the peer is away. It is shorter with many hot extents."""
 _WAIT_S = 60.0
-"""How long a caller waits for a moment between two changes."""
+"""How long `_do_between_changes` waits for the thread that takes events to run the action."""
 _TALLY_POLL_S = 0.002
 _UNWRITABLE = "the activity log cannot be written"
 
@@ -234,7 +240,7 @@ class LogKeeper:
                 if not self._apply(event):
                     for_agent.append(event)
             self._log.write_to(self._file)
-            # A peer that was just attached has everything, so a checkpoint now empties the log.
+            # A peer that was just attached has all earlier changes, so a checkpoint now lets the log forget them.
             is_due = self._log.has_many_hot_extents or any(event.kind is EventKind.ATTACHED for event in events)
         if events:
             self.fs.confirm(events[-1].number)
@@ -245,7 +251,7 @@ class LogKeeper:
         return len(events)
 
     def _apply(self, event: DataEvent) -> bool:
-        """Put the event into the log. False: the agent must hear of it."""
+        """Act on the event, if it concerns the log. Returns False if the caller must pass it on to the agent."""
         log, handle = self._log, event.handle
         where = (event.parent, event.name) if event.parent else None
         match event.kind:

@@ -61,7 +61,7 @@ class Keys:
             raise BadRequest(f"keys in {self.folder}", cause, f"Copy the folder node-{node} of `farmctl mirror keygen`")
 
     def _is_signed(self) -> bool:
-        """Whether one of the authorities has signed the certificate. TLS checks only the other side's certificate."""
+        """Whether an authority in `ca.pem` has signed this node's certificate. TLS checks only the other side's."""
         from cryptography import x509
         from cryptography.exceptions import InvalidSignature
 

@@ -2,7 +2,8 @@
 """The connections to a mirror's other node. All use one TCP port, and a greeting says what each connection is for.
 
 The caller sends the greeting first, 40 bytes in clear: magic, kind, node, mirror, token. If the nodes have keys, mutual
-TLS 1.3 follows. All kinds but CONTROL need a token that the caller has sent over the control connection.
+TLS 1.3 follows. All kinds but CONTROL need a *token*: a random number that the caller has also sent over the control
+connection. This module does not check the token, but passes it to `MirrorPeer.on_socket`.
 """
 
 from __future__ import annotations
@@ -112,11 +113,12 @@ class MirrorPeer:
             self._post(on.PeerLost(self.session))
 
     def on_stream_end(self, code: int, why: str) -> None:
-        """The primary's stream has ended: drop the peer. If the peer closed it, wait for its last messages first.
+        """The primary's stream has ended: drop the peer. If the peer closed it, delay that for its last messages.
 
-        Without that wait: 1. the farm moves the VIP's clients to the peer, which sends `takes-over` and disconnects;
-        2. this node sees the stream's end first, misses the message, and claims the register without any client.
-        The wait lasts until the control connection closes, `_LAST_MESSAGES_S` at most.
+        Without that delay: 1. the farm moves the VIP's clients to the peer, which sends `takes-over` and disconnects;
+        2. this node sees the stream's end first, and misses the message; 3. this node claims the register to stay
+        primary, although the clients now go to the peer.
+        The delay lasts until the control connection closes, `_LAST_MESSAGES_S` at most.
         """
         control = self.control
         if code == _CLOSED_BY_PEER:

@@ -162,8 +162,9 @@ def remove_tree(path: Path) -> None:
 
 
 def remove_private(path: Path, inside: str) -> None:
-    """Remove a `links.private_folder` that holds only `inside`, or a file or link in its place. Raises OSError.
+    """Remove a `links.private_folder` if it is empty, or holds only the name `inside`. Raises OSError.
 
+    A file or link at `path` is removed, too.
     Any other folder stays: the owner of the folder above may have renamed one of root's folders to this name.
     So `inside` must be a name that only farmd uses.
     """

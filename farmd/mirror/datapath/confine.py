@@ -54,7 +54,7 @@ def start_in_pid_namespace(
 
 
 def pipe_to_log() -> int:
-    """Return a pipe for `confine`'s `log`. This process logs each line from the pipe. The caller closes the result."""
+    """The write end of a pipe, for `confine`'s `log`. The caller closes it. This process logs each line that comes."""
     reading, writing = os.pipe()
 
     def pass_on() -> None:

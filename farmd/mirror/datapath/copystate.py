@@ -16,7 +16,10 @@ from farmd.mirror.datapath.flagfile import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
 
 BEFORE = "receiver/before"
-"""The file with the copy's record from before a resync. The receiving process empties it before any change."""
+"""The file with the copy's record from before a resync. While it holds a record, the copy is still unchanged.
+
+The receiving process empties the file before its first change to the copy.
+"""
 SNAPSHOT = "snapshot"
 """The file with the record of the copy's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
 UNTRUSTED = "receiver/untrusted"

@@ -3,8 +3,10 @@
 
     DIRECTORY       the cover: an empty read-only file system with a text that says why. The primary mounts over it
     FOLDER/apart/backing
-                    the backing directory, for the mirror's own processes
+                    the backing directory (the real one, under the cover), for the mirror's own processes
     FOLDER/copy     the same, read-only, for people
+
+FOLDER (`folder` in the code) is the mirror's folder, where the agent keeps its own files.
 
 `apart` is a small tmpfs. It keeps out programs that walk through one file system, such as `find / -xdev ... -exec
 chown`. They would otherwise reach the backing directory, and change the copy without the mirror.
@@ -58,13 +60,14 @@ BYPASSED = "bypassed"
 """This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
 
 The flag is set if `inuse.users` finds a backing directory in use, or if `farmctl mirror cover`, which runs at boot,
-cannot cover a directory. `FlagFile.detail` holds the directory's path, if that is known.
+cannot cover a directory. Removing farmd's package sets it, too (`leftbehind`).
+`FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
 """
 
 
 def backing(folder: Path, directory: Directory) -> Path:
-    """Where the mirror's processes reach the backing directory. Root can write there unnoticed, and must not."""
+    """Where the mirror's processes reach the backing directory. What others write there is not replicated."""
     return folder / BACKING / directory.name
 
 

@@ -75,8 +75,9 @@ def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
 
     Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
     covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
-    At boot no directory has a cover yet, so a missing cover proves nothing. Then only two kinds of mirror compare
-    everything: those that were stopped, and those that have the file UNWATCHED. The others get that file now.
+    At boot no directory has a cover yet, so a missing cover proves nothing. Then only two kinds of mirror get the
+    flag: those that were stopped (they lack the file `mirrorfile.WANTED`), and those that have the file UNWATCHED. The
+    others get the file UNWATCHED now.
     `systemctl restart farm-cover` sets `at_boot`, too. So `at_boot` is ignored for a mirror that has had a cover
     since the server booted.
     """

@@ -76,7 +76,7 @@ def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[s
 
 
 def label(fd: int) -> str:
-    """Inode number and time of birth, for mirror.toml. `fd` may be opened with O_PATH. Raises OSError."""
+    """Inode number and time of birth, for `Directory.created_with`. `fd` may be opened with O_PATH. Raises OSError."""
     return "-".join(map(str, _inode_and_birth(fd)))
 
 

@@ -77,7 +77,7 @@ class DataEvent:
     """One report. `handle` is the inode's (`beneath.pack`); offset and length are bytes.
 
     `waits`: a change waits until this event is confirmed. `parent` and `name`: the file's directory and its name there,
-    if known. `text`: the name for people, or a reason. In a NAME event, `handle` is the directory that holds `name`. In
+    if known. `text`: `name` as a string, or a reason. In a NAME event, `handle` is the directory that holds `name`. In
     a CHECKPOINT event, `offset` is the number of the last event that the checkpoint covers.
     """
 
@@ -237,7 +237,7 @@ class MirrorFileSystem:
         self._lib.mirror_look_up(self._fs, path)
 
     def await_acks(self, timeout_ms: int = 10_000) -> None:
-        """Wait until the peer has applied everything, also modification times. Raises KernelError if it does not."""
+        """Send the pending modification times, and wait until the peer has applied all changes. Raises KernelError."""
         code = self._lib.mirror_await_acks(self._fs, timeout_ms)
         self._check(code, "the peer", "The peer is gone or slow: see `farmctl events` on both nodes.")
 

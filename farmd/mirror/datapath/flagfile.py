@@ -25,7 +25,7 @@ _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")
 _HEAD = b"yes %08x\n"
 """The first line of a set flag's file, with the CRC-32 of `FlagFile.detail`. The detail follows, and then zeros.
 
-The receiver (`syncs.c`) writes only `yes`: that flag is set, and has no detail.
+The receiver (`syncs.c`) writes only `yes`, without a CRC. Such a flag counts as set, and has no detail.
 """
 _HEAD_BYTES = len(_HEAD % 0)
 

@@ -5,7 +5,7 @@
 
 All that ext4 writes goes through the mirror's file system. An fsync in the image becomes a flush of the loop device.
 That becomes an fsync of the file, which returns when both disks have it. Making a small file waits for no network
-round trip. After a failover ext4 replays its journal, as after a power loss.
+round trip. After a failover ext4 replays its own journal (not the activity log's), as after a power loss.
 """
 
 from __future__ import annotations
@@ -93,7 +93,8 @@ class Image:
         """Sync the ext4 and shut it down, then call `drop`.
 
         The ext4 may live on in another mount, such as a container's. Programs there must get errors, too, and what
-        they have written must reach the peer. So this mounts the ext4 again, to reach it.
+        they have written must reach the peer. So if the ext4 is no longer mounted at the directory, this method mounts
+        it there again: shutting it down needs a descriptor in it.
         """
         with contextlib.suppress(KernelError):
             if self.device():

@@ -28,9 +28,9 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
 
     `ignored`: a part of a path, such as `covers.BACKING`. Paths that contain it are the mirror's own, and do not count.
 
-    `path_under_cover`: another path to the backing directory, if `directory` is covered. The caller is then the
-    agent, so this process and its children are left out.
-    Only with `path_under_cover` are other writable mounts of the directory reported, too: no cover lies over them.
+    `path_under_cover`: another path to the backing directory, if `directory` is covered. Giving it has two more
+    effects. This process and its children are left out, because the caller is then the agent. And writable mounts that
+    show the directory at another place are reported, because no cover lies over them.
     """
     real = path_under_cover or directory
     device, own, table = _device_of(real), _own_processes() if path_under_cover else set(), MountTable()
@@ -151,9 +151,10 @@ def _device_of(link: Path) -> str:
 
 
 def _is_reached_otherwise(link: Path, target: Path, real: Path) -> bool:
-    """Whether `link` leads below `real` through another writable mount, such as a container's. `target`: its path.
+    """Whether `link` leads into the backing directory `real` through another writable mount, such as a container's.
 
-    Such a path begins differently, but ends as the file's path below `real` does.
+    `link` is in /proc, and `target` is the path that it shows. A container may see `real`/a/b as /data/a/b. So this
+    function looks below `real` for the same inode at each tail of `target`: data/a/b, a/b, b, and the empty path.
     """
     status = link.stat()
     for begin in range(1, len(target.parts) + 1):

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the package does for its mirrors when it is removed: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
+"""Checks the mirrors when farmd's Debian package is removed: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
 
-STATE is the folder of this server's mirrors. The STEP `object` comes first, and `warn` when the mirrors have stopped.
+STATE is the folder of this server's mirrors. `farmd.prerm` first runs the STEP `object`, which prints objections to the
+removal. When the mirrors have stopped, it runs `warn`, which warns about the copies that stay on this server.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from farmd.mirror.datapath.directories import is_running
 
 
 def _object(folders: list[Path]) -> None:
-    """Print a line for each mirror without a module that is primary here. Any line stops the removal.
+    """Print a line for each mirror that is primary here and has no module. Any line stops the package's removal.
 
     farmd stops or moves the application of a module. Other programs would lose their files while they run.
     """

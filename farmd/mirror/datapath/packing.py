@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Moves a directory's files into an image when its mirror begins, and out of it when the mirror is removed.
 
-One rule makes both safe at every interruption: as long as `farmd.image` is in the directory, it has all data. The image
-gets its name only when it is complete and durable. It is deleted only when the files that were copied out of it are
-complete and durable.
+One rule makes both safe at every interruption: as long as `farmd.image` is in the directory, that image has all data.
+The image gets its name only when it is complete and durable. It is deleted only when the files that were copied out of
+it are complete and durable.
 
 While a *marker file* exists in the mirror's folder, the files beside the image are copies of what the image holds.
 Without a marker file, somebody else has put those files there, and this module deletes nothing.
@@ -116,7 +116,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
 
 
 def _remove_copies(backing: Path, folder: Path) -> None:
-    """Delete the files beside the image, but not fsck's folder. Without a marker file, Refused if there are any."""
+    """Delete the files beside the image, except lost+found. Raises Refused if there are some, but no marker file."""
     others = sorted(path for path in backing.iterdir() if path.name != IMAGE_FILE and not _is_fsck_folder(path))
     if others and not any((folder / marker).exists() for marker in (PACKING, UNPACKING)):
         cause = f"{others[0].name} is beside the image, and farmd cannot tell which of the two has the right data"

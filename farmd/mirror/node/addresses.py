@@ -25,13 +25,16 @@ from farmd.mirror.protocol.state import MirrorPhase
 
 _LOOK_S = 2.0
 _READ_S = 10.0
-"""Seconds between two readings of the register, while it holds this node's generation."""
+"""Seconds between two readings of the register, while it holds this node's generation. Else `_LOOK_S` applies."""
 _STILL_OLD = "this node still asks its old arbiter"
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
 class AddressWatch:
-    """Reads the node's `mirror.toml` every two seconds. Also has `FailoverCheck` read the register now and then."""
+    """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses in it.
+
+    Each time it also tells `FailoverCheck` to send this node's faults to the peer, and to read the register if due.
+    """
 
     def __init__(self, agent: Agent, folder: Path) -> None:
         self._agent, self._folder = agent, folder

@@ -80,8 +80,10 @@ class Agent:
         self._queue: asyncio.Queue[on.Event] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.Event | None = None
-        """An event that the core gets before those in the queue: CopyIsIntact, after StopReceiving. Otherwise: 1. an
-        order to promote is queued while the receiver ends; 2. the core refuses an unchanged copy as half-synced."""
+        """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
+
+        Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced.
+        """
         self._orders: dict[int, tuple[Order, asyncio.Future[None]]] = {}
         """By `id(order)`: the order, and the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)
@@ -318,6 +320,7 @@ class Agent:
     def _event_if_unchanged(self) -> on.CopyIsIntact | None:
         """Return CopyIsIntact if an interrupted resync has changed nothing, so that the copy is still consistent."""
         before = self.snapshot.record_if_unchanged
+        # A former primary's copy counts as consistent even after a disk error: the peer may lack its writes.
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
             return on.CopyIsIntact(before, from_snapshot=False)
         return None

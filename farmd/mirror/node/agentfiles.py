@@ -45,9 +45,9 @@ class AgentFiles:
         for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFY_FINDING):
             FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
         if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
-            # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. Its
-            # disk is mounted over the cover (`nofail`), and a database starts there. 3. The agent covers it again. No
-            # log names what the database has written.
+            # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. The
+            # directory's disk is mounted late (`nofail` in fstab), over the cover, and a database starts there.
+            # 3. The agent covers the directory again. No log names what the database has written.
             FlagFile(folder / MUST_COMPARE_ALL).set()
         if not holds_copy:
             directories.refuse_subvolumes(config)

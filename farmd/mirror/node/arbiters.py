@@ -45,7 +45,7 @@ class Arbiter(Protocol):
         """Return what the register holds."""
 
     def note_own_generation(self, generation: Generation) -> None:
-        """This node's copy now has `generation`; BLANK: the copy was given up."""
+        """Tell the arbiter that this node's copy now has `generation`. BLANK: the copy is new, or was given up."""
 
 
 class OperatorArbiter:

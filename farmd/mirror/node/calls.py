@@ -68,7 +68,7 @@ class AgentCalls:
         In the second case this node disconnects the peer. A primary then claims the register, is denied, and steps
         down.
 
-        A node that follows the new primary already has the register's generation, so only its role shows the takeover.
+        The register alone cannot tell: once the new primary has resynced this node, both have the same generation.
         """
         agent = self._agent
         register = await agent.arbiter.read()
@@ -84,8 +84,8 @@ class AgentCalls:
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
 
-        With `force`, hand over even if programs use the files. The peer asks for that if clients reach it, but not this
-        node. The peer has asked this node's farmd to end the application, and got no answer.
+        With `force`, hand over even if programs use the files. The peer asks for that if clients reach only the peer,
+        and this node's farmd has not answered its request to end the application.
 
         Without `force`, hand over only if no program uses the files. The peer sends this kind of request if no farmd
         manages the module here: the application may have ended already, and nobody would start it again.
@@ -200,7 +200,7 @@ class AgentCalls:
         packing.result()
 
     def _packing_status(self) -> Message:
-        """The sentence of the status while `_pack` works; else nothing."""
+        """While `_pack` copies files, return a field `why` that replaces the one in the status; else {}."""
         if self._packing is None or self._packing.done():
             return {}
         step = "If that stalls, see `dmesg`, and look in `lslocks` for a program that holds a lease on one of them"
@@ -243,7 +243,8 @@ class AgentCalls:
                 return Promote(Accept[word], by_person=not body.get("by_itself"))
             case "demote" | "swap" | "stop":
                 # `force` means two things: do not wait for programs, and go on although the disk hangs.
-                # With `lossless`, which a module's swap and demote set, and `_hand_over`, it means only the first.
+                # With `lossless` it means only the first. `_hand_over` sets `lossless`, and so does farmd when it
+                # orders a swap or demote for a module.
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":

@@ -125,7 +125,7 @@ class ChildProcess:
     async def _keep_running(self) -> None:
         """Continue the child if it stays stopped, and kill it if it is deadlocked.
 
-        The peer would not notice: this agent still answers, so both nodes say "in sync" while programs hang.
+        The peer would notice neither fault: this agent still answers, so both nodes say "in sync" while programs hang.
         """
         is_stopped, for_s, watch = False, 0, DeadlockWatch(self.pid)
         with contextlib.suppress(ChildProcessError):  # The child has ended.
@@ -164,7 +164,7 @@ class LongOrders:
         return self._begun[what]
 
     def end(self, event: Message) -> None:
-        """A checkpoint or a resync has ended, or failed with a `text`."""
+        """Complete the future that `begin` returned. If `event` has a `text`, the work has failed for that reason."""
         what = event["type"].partition("-")[0]
         ended = self._begun.get(what)
         if ended is None or ended.done():

@@ -179,7 +179,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
             raise Refused(str(above), f"less than {_RESERVE:.0%} of this disk is free", "Make room")
         if room < needed[device]:
             size = needed[device] / 1e9
-            cause = f"a second copy needs {size:.1f} GB beside it, and {room / 1e9:.1f} GB can be used"
+            cause = f"the trial's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
             step = (
                 "Make room, or keep the directory and the folder above it on one XFS or Btrfs, "
                 "where a clone needs almost no space"

@@ -65,7 +65,7 @@ class Comparisons:
         self._ordered: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
-        """A repair of the peer's copy has begun and is not complete. If it fails, true until the next verify."""
+        """A repair of the peer's copy has begun and is not complete. A failure leaves it set until the next verify."""
 
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
         """Start a comparison. A verify begins when the core has allowed it.
@@ -159,7 +159,7 @@ class Comparisons:
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
-        """Note the findings of a verify that could not compare them again.
+        """Save what a verify's first pass has found, if the second comparison of those names was not completed.
 
         A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
         they were just being written, so they must not prevent a failover.

@@ -43,7 +43,10 @@ class DeadlockWatch:
         """
 
     def look(self) -> int:
-        """Call this once a second. Returns the total seconds a thread has slept on a lock while no thread worked."""
+        """Call this once a second. Returns the seconds of the longest sleep on a lock that still lasts.
+
+        Only sleeps of the main thread and the FUSE threads count, and only seconds in which no thread worked.
+        """
         sleeps, is_at_work = [], False
         with suppress(OSError):  # A thread has just ended, so the process was not idle: this call counts nothing.
             for thread in self._tasks.iterdir():

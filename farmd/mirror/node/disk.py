@@ -113,7 +113,8 @@ def _how_to_remount(place: Path, first: str = "") -> str:
 def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTable) -> str:
     """Say how to make the directory `path` writable, also after a restart of the agent. `own` is the agent's mount.
 
-    A remount makes the file system writable, and the one mount that it names; other mounts stay read-only.
+    A file system and each of its mounts have their own flag "read-only". A remount clears the flag of the file system
+    and of the one mount that it names. Other mounts keep theirs.
     At each start the agent clones the administrator's mount, with its flag "read-only". Some of these clones
     have no path (`filesystem.compose`), so nobody can remount them: only a restart of the agent replaces them.
     """

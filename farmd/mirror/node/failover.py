@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds out whether a failover would work, before one is needed.
 
-Each node tells its peer its `ack` mode, its arbiter, and what its last reading of the register has shown. A generation
-has a random tag. So if both nodes have the same generation, and each finds it at its arbiter, they use the same
-register, even if their `arbiter` settings differ.
+Each node tells its peer the settings `ack` (see `AckMode`) and `arbiter` of its mirror.toml. It also tells its *fault*,
+if it has one: it cannot read the register, or the register holds neither this node's generation nor a newer one.
 
-All this travels in the message `register`, which also says whether the sender's file system takes no changes
-(`_UNWRITABLE`). A node sends it when it connects, when its fault with the arbiter changes, and every two seconds
+Two different `arbiter` settings may name the same register. If both nodes have the same generation, and each finds it
+at its arbiter, they do use the same register, because a generation has a random tag.
+
+Settings and fault travel in the message `register`, which also says whether the sender's file system takes no changes
+(`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
 (`AddressWatch`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
 in `answers`.
 

@@ -143,7 +143,8 @@ class Mounting:
     def _go_alone(self, order: Message, _: list[int]) -> None:
         """Let changes return without the peer. With `unless_attached`, do nothing between an attach and `detach`.
 
-        That includes a stream that is lost already. Otherwise: 1. a resync attaches its stream, which is lost at once;
+        Do nothing even if the attached stream has been lost since.
+        Otherwise: 1. a resync attaches its stream, which is lost at once;
         2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and says
         `Done`; 4. the peer may be promoted without those changes.
         """

@@ -46,7 +46,7 @@ class NodeJournal:
         self._compare_all = FlagFile(folder / MUST_COMPARE_ALL)
         self._verify_finding = FlagFile(folder / VERIFY_FINDING)
         self.owner = hashlib.blake2b(patterns, key=mirror, digest_size=len(mirror)).digest() if excluded else mirror
-        """Identity in the journal file: the mirror's, mixed with the patterns if there are any."""
+        """The id that the journal file must carry: the mirror's id, hashed with the `excluded` patterns if any."""
         self.has_unsynced_data = False
         """The journal says "everything" only because this node has not synced what it received as secondary.
 
@@ -132,9 +132,10 @@ class NodeJournal:
 
     @property
     def must_read_disk(self) -> bool:
-        """Whether a comparison must read past the page cache. What a verify has found may be on the disk only.
+        """Whether a resync that compares everything must read this copy from the disk, not from the page cache.
 
-        A verify drops the secondary's cached pages, but not the primary's. After a swap the old primary is the target.
+        After a disk error or a verify's finding, the cache may hold good data that hide a bad block on the disk.
+        A verify drops only the secondary's cached pages. The primary keeps its own, and a swap makes it the target.
         """
         return self.is_untrusted or self._verify_finding.is_set
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells a primary whether the application of its module may still run on the other server.
 
-Otherwise:
+The module must not be handed over to that server meanwhile. Otherwise:
 
 1. Node 1 is replaced as primary while its farmd hangs, so its application keeps running.
 2. Node 1 is resynced and gets the module back. The old application writes outdated data from its memory into the files.

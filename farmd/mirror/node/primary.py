@@ -78,7 +78,7 @@ class PrimarySide:
         self.idle_wait_s = IDLE_WAIT_S
         """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
-        """What `stats` returned last. Its key `unanswered_since_s` has the time of the first unanswered request."""
+        """What `stats` returned last. While the data path owes an answer, `unanswered_since_s` says since when."""
 
     @property
     def data_path_pid(self) -> int | None:

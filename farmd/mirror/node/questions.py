@@ -87,10 +87,11 @@ class ArbiterQuestions:
             return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.ordered))
 
     def _delay_claim(self, _: Message) -> None:
-        """The peer has the clients and is about to take over: for a while this node does not claim to go on alone.
+        """The peer has sent `takes-over`: for a while this node does not claim to go on alone.
 
-        Otherwise: 1. the farm gives the clients to the peer, which disconnects; 2. this node goes on alone, though no
-        client reaches it; 3. the peer, which has the clients, is denied the register and cannot serve.
+        The peer sends that when the farm no longer hears this server, and then ends the mirror's connection.
+        Without the delay: 1. this node claims first and goes on alone, though no client reaches it; 2. the arbiter
+        denies the peer's claim, so the only node that clients reach cannot serve.
         """
         self._may_claim_alone.clear()
         if self._delay is not None:

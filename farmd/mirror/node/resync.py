@@ -218,7 +218,7 @@ class Resync:
         self.running = RunningWork("resync from the log")
         try:
             log_token, token = _token(), _token()
-            # Send the stream's token first. Then the target replaces its receiving process before the resync.
+            # Announce the stream first: that makes the target end the old stream's child before the resync begins.
             self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
             self._peer.say(
                 {MESSAGE_NAME: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape}

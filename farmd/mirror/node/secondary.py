@@ -11,9 +11,9 @@ Messages between the two agents, besides those of the core. Each has its name un
                        found      some `findings` of that pass
                        answer     the pass or resync with this `token` has ended, or failed with an `error`
                        asks       the sender wants to be primary (`asks-if-idle`: only if no program uses the files)
-                       takes-over the sender has the clients, disconnects, and wants to be primary
-    both ways          register   the sender's arbiter (`place`), its `ack`, why a claim would fail (`fault`), and
-                                  whether its file system takes no changes (`is_unreachable`)
+                       takes-over the farm no longer hears the primary's server, so the sender wants to be primary
+    both ways          register   the sender's arbiter (`place`), the `AckMode` in its mirror.toml (`ack`), why its
+                                  claim would fail (`fault`), and whether its copy is unwritable (`is_unreachable`)
                        old-application  whether a module's application may still run on the sender (`may_run`)
 
 A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
@@ -87,7 +87,7 @@ class SecondarySide:
         self._with_stream: ChildProcess | None = None
         """The child that got the last stream."""
         self._replaced: ChildProcess | None = None
-        """The child of a stream that the primary is about to replace. The end of that stream is expected."""
+        """The child with the old stream, once the primary has announced a new one. That stream's end is no failure."""
         self._child_lock = asyncio.Lock()
         self._writers_begun = 0
         """Counts the streams, resyncs and passes that have begun to change the copy."""
@@ -107,7 +107,7 @@ class SecondarySide:
         self.receiving = False
         """The core allows the primary to change this copy, and no snapshot is still being made."""
         self.on_failed_disk: Callable[[], None] = lambda: None
-        """Called if receiving has stopped, and syncing the received data has failed."""
+        """Called if the sync that `begin_stopping` has begun fails."""
         self.disk_error = ""  # The I/O error with which the last resync failed here, for the status.
         self._is_read_from_disk = False
         """A pass of this resync has read all of the copy past the page cache."""
@@ -312,7 +312,7 @@ class SecondarySide:
                 self._journal.distrust()
 
     async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
-        """Have the child do what `begin` orders. When the work has ended, send the primary its result or its error."""
+        """Call `begin`, which gives the child a pass or resync. At its end, send the primary the result or error."""
         answer: Message = {MESSAGE_NAME: "answer", "token": token}
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:

@@ -48,8 +48,8 @@ from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
 FICLONE = 0x40049409
 _FILES = "farmd-files"
 _WAIT_S = 2.0
-"""Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, the primary tries
-the resync again meanwhile."""
+"""Seconds that the agent's main loop waits at most for a snapshot. If the snapshot takes longer, this node refuses
+the resync, and the primary tries again. The work on the snapshot goes on meanwhile."""
 _CHECK_PAUSE_FACTOR = 20
 """Limits the cost of `look`: after a check, `look` starts no other for this many times the check's duration."""
 
@@ -65,7 +65,7 @@ class CopySnapshot:
         self._fingerprint_file = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
-        """The generation whose snapshot `make` has begun, until a call of `make` lets the resync begin."""
+        """The generation of the snapshot for which a resync waits. `make` clears it when it lets the resync begin."""
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""

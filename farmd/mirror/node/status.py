@@ -28,7 +28,7 @@ _TRIES_FOR_ROOM = 3
 failure the target removes its snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_MAY_LACK_ANYTHING = (Cause.FIRST, Cause.FORCED)
-"""Causes of a generation that need not build on the peer's copy, so the activity log may not name all differences.
+"""After a first or forced promotion the two copies may be unrelated, so the activity log may lack differences.
 
 Only the newest generation matters. If the peer catches up and is lost afterwards, the primary begins a newer
 generation, with the cause ALONE.

@@ -99,8 +99,9 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordere
 def own_register_after(register: Register, generation: Generation, node: NodeId) -> Register:
     """With the operator's arbiter: the node's register after its copy got `generation`, or was given up (BLANK).
 
-    The register may name another generation of the same epoch: 1. it granted a promotion, and the node crashed before
-    it began that generation; 2. the peer was promoted instead, and has brought this copy up to date.
+    `generation` replaces a generation of a lower epoch, and also another generation of the same epoch. The epochs are
+    the same after these steps: 1. this node's claim was granted, but the node crashed before it began the claimed
+    generation; 2. the peer was promoted instead, and has brought this copy up to date.
     """
     if generation == BLANK != register.generation:
         return Register(moves=register.moves + 1)

@@ -239,7 +239,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
     bases = {"bases": frozenset[Generation]()} if claim.forced else {}
     state.begin_generation(now_ns, claim, cause, consistent=True, was_primary=True, **bases)
     state.phase, state.peer_sync, state.missed_no_writes = MirrorPhase.PRIMARY, PeerSync.NONE, True
-    state.tally_goal = None  # It belongs to an earlier mount (see `tally`). A new mount counts DisksSynced from 1.
+    state.tally_goal = None  # Drop the goal of an earlier mount: the new mount counts DisksSynced from 1 again.
     state.earlier_hello, state.is_touched = None, False
     state.set_gate(AckGate.ALONE)
     state.out.append(StartServing())

@@ -6,7 +6,7 @@ on return" is on the disk before the next command begins. A command that names a
 (`farmd.mirror.protocol.events`) only starts work; the next command does not wait for it. Every other command has taken
 effect before the next begins. Safety rests on that: StopReceiving must have ended before StartServing begins.
 
-A `session` is the number of a control connection to the peer. The agent skips a command whose session is not the last.
+A `session` is the number of a control connection to the peer. The agent skips a command for an earlier connection.
 """
 
 from __future__ import annotations
@@ -74,11 +74,11 @@ class SendToPeer:
 
 @dataclass(frozen=True, slots=True)
 class SetGate:
-    """From now on this gate says what an operation needs before it returns.
+    """Set the *gate*: whether this node acknowledges writes alone, only together with the peer, or not at all.
 
     CLOSED also ends the stream of changes to the peer. The control connection may stay open.
-    Once a resync has attached its stream, the agent holds ALONE back until it has handled the peer's loss: see
-    `Mounting._go_alone`.
+    If a resync has already started that stream, ALONE does not take effect at once. It takes effect only if the peer
+    is lost, and after the agent has handled that loss. `Mounting._go_alone` explains why.
     """
 
     gate: AckGate

@@ -6,7 +6,8 @@ what the node must remember over a crash. *Generation*: a name for a state of th
 node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
 counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
 resync overwrites. A node *follows* the primary while it is its target or its secondary. *Consistent*: the copy holds
-the data as they were at one moment. Such a copy may still be older than the peer's.
+the data as they were at one moment. Such a copy may still be older than the peer's. A primary *acknowledges* a write
+when it returns the write to the application as done.
 
 **Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
 `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
@@ -44,10 +45,10 @@ if the administrator promotes the right node.
    generation. The temporary generation is a base, too, because the log then says that everything may differ.
 10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
     tally is two or more behind is new, or *restored*: its server was set back to an earlier state, record included.
-    Such a node overwrites no consistent copy, and its resync compares everything. A restored node that has met a peer
-    with a copy refuses a promotion without `--accept stale`. It can still become primary: with that option, or before
-    it has met the peer. As primary it overwrites a half-synced copy of the peer. With a consistent copy of the peer it
-    has a split brain (rule 7).
+    Every resync to or from such a node compares everything. A restored node that has met a peer with a copy refuses a
+    promotion without `--accept stale`. It can still become primary: with that option, or before it has met the peer.
+    As primary it overwrites the peer's copy only if that copy is not consistent. If the peer's copy is consistent, the
+    two nodes have a split brain (rule 7).
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
 register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A

@@ -99,8 +99,11 @@ def _refusal(state: MirrorState, order: Promote) -> Refused | None:
 def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    A module starts again by itself on its last primary: a stray write on the standby must not keep it down.
-    A stale copy gets the arbiter's refusal instead, which names the certain loss.
+    This function does not refuse in two cases:
+
+    - farmd restarts a module by itself, and this node was the last primary. A stray write on the standby must not keep
+      the module down.
+    - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
     if state.touched_peer is None or state.newer_peer is not None:
         return None
@@ -111,7 +114,8 @@ def _refusal_for_touched_peer(state: MirrorState, order: Promote) -> Refused | N
 def _refusal_by_own_register(state: MirrorState) -> Refused | None:
     """With the operator's arbiter: refuse a promotion that may lose data. None: the promotion may go on.
 
-    That arbiter's register is this node's own. It does not show what the peer did meanwhile.
+    Each node then has its own register, which does not show what the peer did. So this node judges by the peer's last
+    `Hello`, and by what it knows of its own past.
     """
     record, theirs = state.record, state.peer_hello
     if (newer := state.newer_peer) is not None:

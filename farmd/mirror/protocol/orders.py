@@ -35,7 +35,7 @@ class Promote:
     differs: bool = False
     """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
     by_person: bool = True
-    """False: farmd starts a module by itself. See `execution._refusal_for_touched_peer`."""
+    """False: farmd gave this order by itself, to start a module. See `execution._refusal_for_touched_peer`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,8 @@ class Demote:
     force: bool = False
     """Do not wait for a disk that hangs. The copies are then as after a crash.
 
-    The agent also resigns although programs use the directory, and waits less for them (`FORCED_IDLE_WAIT_S`).
+    With `force` the primary also resigns although programs still use the directory. It gives them less time to close
+    their files (`FORCED_IDLE_WAIT_S`).
     """
 
 

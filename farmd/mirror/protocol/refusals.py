@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The texts of refused orders: what was ordered, why it is refused and what would be lost, and the next step.
 
-`Refused` appends `: --accept WORD` to a next step, from its fourth argument. That option is for the node that refuses,
-so the step must not end with an order for the peer.
+If `Refused` gets a WORD as its fourth argument, it appends `: --accept WORD` to the next step. The administrator must
+use that option on the node that refuses. So such a step must end with an order for this node, not for the peer.
 """
 
 from __future__ import annotations
@@ -211,7 +211,7 @@ def peer_serves(state: MirrorState) -> Refused:
 
 
 def disk_hangs(state: MirrorState) -> Refused:
-    """The old data path still waits for the disk."""
+    """A data path still waits for this node's disk, and may yet change the copy."""
     return Refused("promote", "this node's disk hangs", f"See `dmesg`, and {mend_the_disk(state)}.")
 
 

@@ -33,9 +33,9 @@ def why_no_resync(state: MirrorState) -> str:
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _is_given_up(theirs)):
-        # No resync begins after a planned change of roles either. That resync may look harmless, because the logs name
+        # This also stops a resync from the log, as after a swap. That resync may look harmless, because the logs name
         # only what programs have changed. But it sends whole blocks, and all of a renamed file. So it could overwrite
-        # the version that is right.
+        # the peer's good data with damaged data from this copy.
         return (
             f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
             "which copy is right. `farmctl mirror diff NAME` names the files that differ now, including those that "
@@ -95,7 +95,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
         # interrupted, the target has the generation `base`; if its copy is still unchanged, it keeps its old
         # generation. So both generations become bases.
-        base = Generation(0, state.draw_tag())  # Epoch 0 marks a copy that is given up.
+        base = Generation(0, state.draw_tag())  # Epoch 0 makes it a temporary generation (rule 9 in `core`).
         state.out.append(MarkEverything())
         state.persist(bases=frozenset({base, theirs.generation} - {BLANK}))
         state.log_usable, state.is_resync_forced = True, False
@@ -187,8 +187,8 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
 def on_space_freed(state: MirrorState) -> None:
     """This disk has room again, so files were removed here. Let a resync remove them from the peer's full disk, too.
 
-    Do that only if both disks were full when the peer was lost. Otherwise the peer's disk may simply be smaller, and
-    the resync would never end.
+    Do that only if this disk was full when the peer was lost, and the peer's disk is full now. If this disk still had
+    room then, the peer's disk may simply be smaller, and the resync would never end.
     """
     if state.phase is MirrorPhase.PRIMARY and state.lost_when_full and not (state.disk_failed or state.is_disputed):
         state.is_resync_forced |= state.peer_hello is not None and state.peer_hello.full

@@ -169,7 +169,7 @@ class MirrorState:
     is_touched: bool = False
     """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
-    """This node knows of no writes that it has missed.
+    """This node has seen that its copy was current, and has not learned of a missed write since.
 
     False when the agent starts. True once this node becomes primary, or has the same generation as the peer. False
     again when this node learns that the peer has gone on without it.
@@ -291,7 +291,7 @@ class MirrorState:
         self.persist(**(defaults | changes))
 
     def set_gate(self, gate: AckGate) -> None:
-        """Change what an operation needs before it returns."""
+        """Set whether this node acknowledges writes alone, only together with the peer, or not at all."""
         self.gate = gate
         self.out.append(SetGate(gate))
 

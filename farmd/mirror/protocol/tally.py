@@ -2,11 +2,11 @@
 """The tally: a number in both records that shows when a server was restored from a snapshot (rule 10 in `core`).
 
 The activity log forgets a change when both disks have it. A disk that is restored to an earlier moment lacks that
-change again, and its generation may not show it. So before the log forgets, both nodes raise their tally by two. Time
-runs from left to right:
+change again, and its generation may not show it. So before the log forgets, both nodes raise their tally by two. In
+this example both tallies begin at 7, and time runs from left to right:
 
-    primary     both disks are synced    writes 8             writes 9             its log forgets
-    secondary   has 7                             writes 8             writes 9
+    primary     both disks are synced    records 8             records 9             its log forgets
+    secondary                                       records 8             records 9
 
 Each node writes its record first, and then tells the peer in its `Hello`. So after any crash the tallies differ by one
 at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
@@ -40,7 +40,8 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 def _next_step(state: MirrorState) -> None:
     """Raise this node's tally by one, once the peer has the same tally. If both are at the goal, let the log forget.
 
-    If the peer's release keeps no tally (before commit 78e2d287), the log may forget at once.
+    A peer that runs an older release of farmd may keep no tally: its `Hello.tally` is None. This node then does not
+    raise its own tally, and lets the log forget at once.
     """
     mine, theirs = state.record.tally, state.peer_hello
     if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:

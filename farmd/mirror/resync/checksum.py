@@ -10,8 +10,9 @@ In a resync the caller must record the target as not consistent before that pass
 Nothing else may write to the target during a pass. The source may be in use: a file that changes while it is read is
 read again, and reported if it changes each time.
 
-A *repair* is a copying pass over the paths in `Options.only`, with changes frozen. The caller need not record the
-target as not consistent for it: the target gets only contents whose writes have returned on the primary.
+A *repair* is a copying pass over the paths in `Options.only`, while the primary makes applications' changes wait.
+The target may stay recorded as consistent during a repair: it gets only contents whose writes have returned on the
+primary.
 """
 
 from __future__ import annotations
@@ -138,7 +139,7 @@ class PassProgress:
     @classmethod
     def read(cls, told: Mapping[str, int]) -> PassProgress:
         """Read the counters of another process. That process may run another release, with more or fewer counters."""
-        counters = dict(told)  # TypeError or ValueError if a peer has sent no table. The values are not checked.
+        counters = dict(told)  # TypeError or ValueError if a peer's JSON is no mapping. The values are not checked.
         return cls(**{name: counters.get(name, 0) for name in cls.__dataclass_fields__})
 
     @property

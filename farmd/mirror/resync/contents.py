@@ -82,12 +82,13 @@ class FileSender:
     def send_differing(self, path: bytes, ranges: list[Range], *, may_make_anew: bool = True) -> None:
         """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
 
-        Without ranges, only the size is compared. If it differs, the file counts as missing, unless it is empty here.
+        Without ranges, only the sizes are compared. If they differ, `missing_there` gets the path. But if the primary's
+        file is empty, the target just truncates its file.
 
-        With `may_make_anew`, the target recreates the file if it lacks the file, or if its own file has more names.
-        The caller must then give ranges that cover the file, and send the file's other names: the target checks
-        neither. Without `may_make_anew`, the target reports the file as missing if it lacks the file, or if its own
-        file has another number of names.
+        With `may_make_anew`, the target makes a new, empty file if it lacks the file, or if its file has more names
+        (hard links) than the primary's. The caller must then give ranges that cover the file, and send the file's other
+        names: the target checks neither. Without `may_make_anew`, the target reports the file as missing if it lacks
+        the file, or if the two files differ in their number of names.
 
         Nothing is sent if no regular file is at `path` now. The log names that change, so the next round sends it.
         """

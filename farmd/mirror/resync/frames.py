@@ -48,7 +48,10 @@ class Op(IntEnum):
     REMOVE = 2
     """There is nothing at this path."""
     FOLDER = 3
-    """This path is a directory. `names`, if given: all names in it. `expected`: the target must have it."""
+    """This path is a directory. `names`, if given: all names in it. The target removes other names, unless excluded.
+
+    A target that lacks the directory makes it. With `expected`, the target reports it as missing instead.
+    """
     SPECIAL = 4
     """A symlink, FIFO, socket or device."""
     INLINE = 5
@@ -58,8 +61,8 @@ class Op(IntEnum):
     ASK = 7
     """Answer with digests of the blocks in these ranges.
 
-    `whole` (also in FILE; the sender's `may_make_anew`): recreate the file if there is no regular file, or if it has
-    more than `n` names.
+    With `whole`, the target first makes a new, empty file if it has no regular file at the path, or one with more than
+    `n` names. FILE has this key, too. `contents` calls it `may_make_anew`.
     """
     FILE = 8
     """Size and attributes of a regular file. The DATA and ZERO frames that follow belong to it."""

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The primary's side of a resync from the activity log: carries out the steps whose order is in `steps`.
 
-That module also explains *round*, *last round* and *frozen*.
+That module also explains *round*, *last round* and *frozen*. An *extent* is a part of the tree that has one entry, its
+*mark*, in the log. An extent is *suspect* if the log does not know what has changed in it.
 """
 
 from __future__ import annotations
@@ -27,11 +28,14 @@ from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
 
 _QUICK_S = 0.25
-"""If a round takes less than this many seconds and leaves nothing, the last round follows."""
+"""If a round takes less than this many seconds and postpones no file, the last round follows."""
 _FEW_BYTES, _FEW_EXTENTS = 32 << 20, 1024
-"""The limits for `LogResync.has_little`, which lets the resync skip to its last round. It has further conditions."""
+"""If the log names no more than this, the resync may skip to its last round: see `LogResync.has_little`."""
 _SYNC_BYTES = 512 << 20
-"""If a round sent more than this and left nothing, both disks are synced: no later resync sends it again."""
+"""If a round sent more than this and postponed no file, both nodes sync their disks, and the log forgets the data.
+
+After an interruption, the next resync then need not send that data again.
+"""
 
 
 @dataclass(slots=True)

@@ -34,7 +34,7 @@ from farmd.mirror.resync.contents import FileSender
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, MustCompareAll, Op, path_from
 
 SMALL_BYTES = 1 << 20
-"""A directory's extent covers files up to this size. The same number as in cext/mirror/dirty.c."""
+"""The log's entry (*extent*) for a directory also covers its files up to this size, as in cext/mirror/dirty.c."""
 
 
 @dataclass(slots=True)
@@ -140,8 +140,8 @@ class RoundSender:
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
-        # A skipped path may still be a name of this file on the target. Its link count then differs, and the target
-        # reports the file as missing although the log is right.
+        # If this round has skipped a file with unknown names, a skipped path may still be a hard link to `path` on the
+        # target. The link counts then differ, so the target reports `path` as missing although the log is right.
         if self._frozen and not self.left.unknown_names:
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"

@@ -6,7 +6,8 @@
     last:    freeze changes -> take the log -> send -> wait until it is applied -> attach the stream -> thaw changes
 
 A *round* sends what the log names at one moment. Applications go on writing meanwhile, except in a *last round*: then
-changes are *frozen*, which means that the data path lets them wait.
+changes are *frozen*, which means that the data path makes them wait. To *take* the log is to set aside what it names
+for one round. The *stream* carries each new change to the peer; to *attach* it is to start it.
 
 After the last round both copies are equal, and every later change goes to both nodes. If some names of a file are not
 known, all directories are searched for them while applications go on, and another round follows.
@@ -33,7 +34,7 @@ class ResyncStep(StrEnum):
     RECEIVE_BITMAP = "receive what the target's own log names"
     """The target may have been a primary that crashed while it wrote. Its copy may differ there, too."""
     FIND_NAMES = "search all directories, if a file has names that are not known; mark paths in the activity log"
-    """This step marks, in the primary's log, further paths that the round must make equal."""
+    """The marked paths come from the target's log, from the previous round, and from the search."""
     TAKE = "take what the log names, at a moment between two changes"
     SEND = "send what was taken, and what the round before has left"
     AWAIT_APPLIED = "wait until the target has applied it"
