@@ -61,8 +61,10 @@ static void send_folder(struct source *source, const char *folder, const struct 
 static void walk_push(struct source *source, char *folder)
 {
 	__atomic_fetch_add(&source->walk_left, 1, __ATOMIC_ACQ_REL);
-	if (!folder || pool_push(&source->walkers, folder))
+	if (!folder || pool_push(&source->walkers, folder)) {
+		free(folder);
 		run_fail(&source->run, ENOMEM, "out of memory");
+	}
 }
 
 static void push_children(struct source *source, const char *folder, struct child *children)

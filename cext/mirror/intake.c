@@ -135,7 +135,7 @@ static int wait_for_more(struct receiver *receiver, struct intake *intake)
 	int ready = poll(waiting, 2, owes_ack ? 2 : 200);
 
 	if (ready < 0)
-		return errno == EINTR ? 1 : -errno;
+		return errno == EINTR ? 1 : receiver_fail(receiver, errno, "waiting for the primary failed");
 	if (waiting[1].revents)
 		return 0;
 	if (ready == 0 && owes_ack && acknowledge(receiver, intake))
