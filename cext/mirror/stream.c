@@ -9,7 +9,8 @@
 #include <string.h>
 #include "datapath.h"
 
-// While more frames than this are unacknowledged, every change waits. So an fsync never has to wait for a long queue.
+// While more frames than this are unacknowledged, a program's change returns only when the peer has acknowledged it. So
+// an fsync never has to wait for a long queue.
 #define LAG_FRAMES  4096
 #define BATCH_BYTES 32768 // queued frames are sent at once when they exceed this size
 
@@ -136,8 +137,8 @@ static bool must_wait(const struct mirror *fs, enum wait_for wait)
 	case WAIT_NOTHING:
 		return false;
 	case WAIT_IF_BEHIND:
-		// Names and attributes need not wait for the peer: on a local disk, too, they are durable only after an
-		// fsync.
+		// Changes of names and attributes, except renames, need not wait for the peer: on a local disk, too,
+		// they are durable only after an fsync.
 		return behind;
 	case WAIT_WRITE:
 		return fs->ack_mode == MIRROR_STRICT || behind;

@@ -35,7 +35,7 @@ MEANING = {
     ExitCode.NOT_PERMITTED: "not permitted: run it as root, or as a member of the group farmd (as good as root)",
     ExitCode.UNREACHABLE: "farmd does not answer on the socket",
     ExitCode.TIMED_OUT: "no answer in time; what was ordered may still be done",
-    ExitCode.REFUSED: "refused, because it would do harm: the message says which",
+    ExitCode.REFUSED: "refused, because it is not safe or not possible now: the message says why",
     ExitCode.CONFIG: "the configuration has a mistake",
     ExitCode.INTERRUPTED: "interrupted (Ctrl-C)",
     ExitCode.READER_GONE: "the program that read the output has ended",

@@ -225,7 +225,7 @@ def test_a_tree_that_is_too_deep_for_the_log_is_compared(pair: LogPair, name: st
         os.close(fd)
         fd = below
     os.close(fd)
-    with pytest.raises(AssertionError, match="Everything is compared"):
+    with pytest.raises(AssertionError, match="farmd will compare everything"):
         pair.fail_back()
 
 
@@ -327,7 +327,7 @@ def test_a_directory_with_too_many_names_for_a_frame(tmp_path: Path) -> None:
         (pair.mount / "sub").mkdir()
         for number in range(100):
             (pair.mount / "sub" / f"{number:060}").touch()
-        with pytest.raises(AssertionError, match="Everything is compared"):
+        with pytest.raises(AssertionError, match="farmd will compare everything"):
             pair.fail_back()
 
 
@@ -606,7 +606,7 @@ def test_a_damaged_journal_says_everything(pair: LogPair) -> None:
     pair.journal.write_bytes(os.urandom(1 << 20))
     pair.start()
     assert pair.primary.do("log")["everything"]
-    with pytest.raises(AssertionError, match="Everything is compared"):
+    with pytest.raises(AssertionError, match="farmd will compare everything"):
         pair.fail_back()
 
 

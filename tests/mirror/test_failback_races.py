@@ -374,7 +374,7 @@ def test_a_folder_whose_path_cannot_be_found_ends_only_the_resync(pair: HookedPa
     """That happens if it is moved just then."""
     pair.linked("ab")
     pair.before("last_seen_path", "raise inodepaths.Unfindable('it is being moved')")
-    with pytest.raises(AssertionError, match="Everything is compared"):
+    with pytest.raises(AssertionError, match="farmd will compare everything"):
         pair.fail_back()
 
 

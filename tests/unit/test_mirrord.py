@@ -544,7 +544,7 @@ def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str
     assert not called.endswith(": ")
     assert "127.0.0.1" in calls
     assert "()" not in calls
-    assert ("create it again with the other server's --id" in called) is (differs == "mirror")
+    assert ("need the same --id and a different --node" in called) is (differs == "mirror")
     assert ("keygen" in calls) is (differs == "keys")
     assert events == []
 

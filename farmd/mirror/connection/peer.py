@@ -252,10 +252,11 @@ class MirrorPeer:
             if magic != _MAGIC or mirror != self._mirror or node != self.config.other:
                 why = "it was created with another --id, or with the same --node as this server"
                 step = (
-                    "On the server that was set up last, stop and remove the mirror, and create it again with the "
-                    f"other server's --id (data.mirror in `farmctl mirror status {self.config.name} --json` there)"
+                    "On the server that was set up last, stop and remove the mirror, and create it again. Both servers "
+                    "need the same --id and a different --node. The id is data.mirror in "
+                    f"`farmctl mirror status {self.config.name} --json` on the other server"
                 )
-                raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}, and not with its --node")
+                raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}")
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:

@@ -241,7 +241,7 @@ class Mounting:
         self._raise_if_ended()
         if hides_unreadable(self._root, *self._keeper.named()):  # A full comparison names the bad files.
             raise MustCompareAll(
-                "this node's copy", "a changed file or folder cannot be read", "Everything is compared"
+                "this node's copy", "a changed file or folder cannot be read", "farmd will compare everything"
             )
         tls = _tls(order, stream)
         rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]

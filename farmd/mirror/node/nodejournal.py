@@ -135,7 +135,8 @@ class NodeJournal:
         """Whether a resync that compares everything must read this copy from the disk, not from the page cache.
 
         After a disk error or a verify's finding, the cache may hold good data that hide a bad block on the disk.
-        A verify drops only the secondary's cached pages. The primary keeps its own, and a swap makes it the target.
+        A verify reads both disks directly, but drops no cached pages on the primary. After a swap the former primary
+        is the target of the resync, and its cache still hides the bad block.
         """
         return self.is_untrusted or self._verify_finding.is_set
 

@@ -121,7 +121,7 @@ class FrameSocket:
             raise MustCompareAll(
                 "the activity log",
                 "a directory has too many files for a resync from this log",
-                "Everything is compared",
+                "farmd will compare everything",
             )
         self._out += _HEAD.pack(op, len(head), len(data))
         self._out += head

@@ -100,11 +100,13 @@ class LogResync:
                 raise MustCompareAll(
                     "the activity log",
                     "directories are nested too deeply for a resync from this log",
-                    "Everything is compared",
+                    "farmd will compare everything",
                 ) from error
             # A full comparison names the bad files. E2BIG: Linux cannot list that many extended attributes.
             if isinstance(error, OSError) and error.errno in (*DISK_ERRORS, errno.E2BIG):
-                raise MustCompareAll("this node's copy", "a file cannot be read", "Everything is compared") from error
+                raise MustCompareAll(
+                    "this node's copy", "a file cannot be read", "farmd will compare everything"
+                ) from error
             if isinstance(error, OSError):
                 cause = f"this node's copy cannot be read ({reason(error)})"
                 raise PeerError("the resync", cause, "See the kernel's log (`dmesg`)") from error
@@ -155,7 +157,9 @@ class LogResync:
         if op is not Op.BITMAP:
             raise PeerError("the peer", "it did not send its activity log", "Make sure that both run the same farmd")
         if meta.get("everything"):
-            raise MustCompareAll("the target's log", "it says that anything may differ", "Everything is compared")
+            raise MustCompareAll(
+                "the target's log", "it says that anything may differ", "farmd will compare everything"
+            )
         with FieldsOf("an activity log"):
             files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
@@ -166,7 +170,7 @@ class LogResync:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
             if missing:
                 cause = f"farmd cannot find the paths of {len(missing)} changed files"
-                raise MustCompareAll("the activity log", cause, "Everything is compared")
+                raise MustCompareAll("the activity log", cause, "farmd will compare everything")
             work.kept = paths - work.paths
             work.paths |= paths
             work.unknown_names.clear()

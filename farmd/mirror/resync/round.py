@@ -103,7 +103,7 @@ class RoundSender:
             for path in sorted(self._folders, reverse=True):
                 self._send_folder_attributes(path)
         except Unfindable as error:
-            raise MustCompareAll("the activity log", str(error), "Everything is compared") from error
+            raise MustCompareAll("the activity log", str(error), "farmd will compare everything") from error
         finally:
             self._files.close()
 
@@ -136,7 +136,7 @@ class RoundSender:
             self._missing_there(path)
         if answer.get("more"):
             cause = "the peer lacks many files that it should have according to this log"
-            raise MustCompareAll("the activity log", cause, "Everything is compared")
+            raise MustCompareAll("the activity log", cause, "farmd will compare everything")
 
     def _missing_there(self, path: bytes) -> None:
         """The target lacks the file that it should have at `path`."""
@@ -145,7 +145,7 @@ class RoundSender:
         if self._frozen and not self.left.unknown_names:
             shown = path.decode(errors="backslashreplace")
             cause = "the log says that the peer has this file, but the peer lacks it"
-            raise MustCompareAll(f"the activity log: {shown}", cause, "Everything is compared")
+            raise MustCompareAll(f"the activity log: {shown}", cause, "farmd will compare everything")
         self.left.paths.add(path)
         # Send no blocks to this path now. They could give a wrong file there the right size. After an interruption, the
         # next resync would then compare only sizes, and take that file for equal.

@@ -115,13 +115,13 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
             return
         yield ResyncStep.THAW
     raise MustCompareAll(
-        "the activity log", "farmd cannot find the paths of some changed files", "Everything is compared"
+        "the activity log", "farmd cannot find the paths of some changed files", "farmd will compare everything"
     )
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
     if progress.has_overflowed():
-        raise MustCompareAll("the activity log", "it has overflowed", "Everything is compared")
+        raise MustCompareAll("the activity log", "it has overflowed", "farmd will compare everything")
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED
