@@ -14,7 +14,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cli.configuration import _before_last_change
 from farmd.daemon.apirequest import Body
-from farmd.daemon.changewarnings import undo_warning, weights_warning
+from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.model.nodes import NodeId
 from tests.unit import farms
 from tests.unit.test_configuration import Cluster, api_of
@@ -95,3 +95,9 @@ def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
     after = replace(now, weights=({**now.weights[0], NodeId(0): 50, NodeId(2): 50}, *now.weights[1:]))
     view = Mock(weights=[{**one, 0: 7, 1: 7} for one in now.weights])
     assert weights_warning(now, after, view).splitlines()[3:] == ["  farmctl weight node1 7 --group default"]
+
+
+def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
+    now = farms.config()
+    assert "If a firewall blocks UDP port 4900" in warnings(now, replace(now, port=4900))
+    assert not warnings(now, now)
