@@ -187,7 +187,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 	struct linked_inode *other;
 	int there = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
 
-	// This side's scan has counted the names that exist here, unless the run is limited to named paths.
+	// Count only a name that the target lacks: scan.c counts the names in each directory that it scans.
 	COUNT(&target->run, files_seen, !there);
 	if (listing->fd >= 0 && !there && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);

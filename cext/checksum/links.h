@@ -12,6 +12,8 @@ struct link_path {
 	char path[];
 };
 
+// If one name of an inode differs, a reporting pass reports its other names, too. Until then they wait in `alike`.
+// Differing contents of a regular file do not count for this: see report_hard_links() in reconcile.c.
 struct linked_inode {
 	uint64_t source, target; // inode numbers; target 0: a reporting pass has found no copy
 	char *path;		 // the name that was seen first

@@ -51,6 +51,8 @@ static void folder_was_made(void *context, const char *folder, int replaced)
 
 // Opens the directory; a copying pass replaces anything else that has its name. So call this only when the source has
 // said that the path is still a directory.
+// In two cases this returns 0 and leaves `listing->fd` at -1: the path leads onto another mount, or a reporting pass
+// finds no directory there.
 static int open_folder(struct target *target, struct listing *listing)
 {
 	const char *path = listing->folder->path;

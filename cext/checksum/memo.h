@@ -63,7 +63,7 @@ struct memo {
 	struct memo_set kept, partial;
 	const struct memo_set *believed;	 // the set that this run uses as proof, or NULL
 	unsigned int attempt, believed_attempts; // this run's attempt; the last attempt in `believed` that counts
-	int64_t before_ns;			 // only inodes that changed before this go into the memo
+	int64_t before_ns;			 // only inodes with an earlier ctime go into the memo
 	int fd;					 // the partial memo that is being written
 	pthread_mutex_t lock;
 	unsigned char pending[1 << 16]; // stamps that are not written to `fd` yet; under `lock`

@@ -13,6 +13,8 @@ enum content_kind {
 	CONTENT_SKIP = 4   // unreadable, changing, or a mount point: the target keeps its entry; see skip_code()
 };
 
+// The source's list of one directory may take several frames. The last has ENTRIES_LAST. The other two flags say that
+// the directory itself is gone or unreadable.
 enum entries_flag {
 	ENTRIES_LAST = 1,
 	ENTRIES_GONE = 2,
@@ -32,6 +34,7 @@ enum segment_status {
 	SEGMENT_ERROR = 3
 };
 
+// One entry in the source's list of a directory. The first entry has an empty name, and describes the directory itself.
 struct entry_message {
 	char name[NAME_BYTES];
 	uint8_t kind, attempt; // enum content_kind; what memo_knows() says at the source

@@ -51,7 +51,7 @@ int examine(struct scan *scan, int folder, const struct entry *entry, int all, s
 int scan_open(int folder, const char *name);
 // Reads the whole directory. 0, or -1 and errno.
 int scan_folder(struct scan *scan, int root, struct scratch *scratch);
-// Makes only the stamps, for a directory that has just been made equal.
+// Makes only the stamps, for a directory that has just been made equal, except for the files in `left_out`.
 int scan_stamps(struct scan *scan, int root, struct scratch *scratch);
 
 #endif

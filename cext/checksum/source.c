@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The source: the side whose contents count. It only reads its tree. It answers the target's requests, and keeps no
-// state between them.
+// The source: the side whose contents count. It only reads its tree. First it walks the tree, and sends each
+// directory's digest unasked (but see start_only()). Then it answers the target's requests, each independently.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>

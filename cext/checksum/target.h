@@ -88,7 +88,7 @@ struct target {
 	pthread_mutex_t lock;	       // guards `todo` while the scanners compare directories
 	struct todo todo, again;       // directories to list in this sweep (`todo`), and in the next (`again`)
 	unsigned int sweep;	       // from 0. Each sweep lists all of `todo`; then `again` becomes `todo`
-	struct hashset made;	       // directories that this run made; their metadata are not reported
+	struct hashset made;	       // directories that the target lacked; their metadata are not reported
 	struct hashset busy_files;     // inode_key() of files whose contents changed in the final sweep
 	struct hashset equal_files;    // equal_key() of large files that the next sweep need not compare
 	// One table for each replicated directory (a *part*: ../parts.h), because two file systems may use
@@ -130,7 +130,7 @@ struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const struct folder *folder);
 // Call this if `name` in the directory has changed meanwhile; "" is the directory itself. Queues the directory for the
-// next sweep. In the last sweep, reports the name as CHECKSUM_CHANGING instead.
+// next sweep. In the last sweep that MOST_SWEEPS allows, reports the name as CHECKSUM_CHANGING instead.
 int list_in_next_sweep(struct target *target, struct folder *folder, const char *name);
 // As list_in_next_sweep(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);
@@ -190,7 +190,8 @@ int listing_end(struct target *target, struct listing *listing, uint8_t flags, i
 void listing_free(struct listing *listing);
 
 // contents.c: makes the contents of files equal
-// Queues a file to be compared, unless the previous sweep made it equal. If `mine` is NULL, only counts its bytes.
+// Queues a file to be compared, unless it is in `equal_files`, is not new, and has one name and equal metadata.
+// If `mine` is NULL, only counts its bytes.
 int job_begin(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	      const struct entry *mine, int is_new, int meta_differs);
 // Asks for the next segment of the oldest job, in `slot`. 1: the request is sent, or a hasher thread will send it.

@@ -35,7 +35,7 @@ struct local {
 
 struct entry {
 	const char *name;    // "" is the directory itself
-	struct digest stamp; // hash of its path and inode (memo.h); zero until scan.c has made it
+	struct digest stamp; // hash of its path, metadata and ctime (memo.h); zero until scan.c sets it
 	size_t name_length;
 	struct meta meta;
 	struct local local;

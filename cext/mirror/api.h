@@ -120,7 +120,7 @@ void mirror_thaw(struct mirror *fs);
 // Lists at most `room` files that have a name on the disk, but no name that the data path knows (unknown_names.c).
 // Before the caller attaches a peer it must find their names and call mirror_look_up for each. Otherwise the data path
 // must drop the peer at the next change of such a file. mirror_look_up waits for the changes under way, so the thread
-// that confirms events must not call it.
+// that confirms events must not call it. mirror_unknown_names returns how many files it has listed, or -ENOMEM.
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
 int mirror_look_up(struct mirror *fs, const char *path);
 // Sends the modification times that the peer still lacks (times.c), and waits until the peer has acknowledged

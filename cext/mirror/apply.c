@@ -18,6 +18,7 @@ struct job {
 	const struct frame *frame;
 	const char *data;
 	char name[4096], second[4096]; // `second` may be a symlink's target, which is a path
+	// `on` is the inode of frame->fid. `other` is that of frame->other if the step needs OTHER, else NULL.
 	struct bound_inode *on, *other;
 	int fd; // descriptor of the inode `on`
 };
@@ -54,7 +55,7 @@ static bool excluded_here(const struct job *job, const struct bound_inode *dir, 
 	return exclude_entry(patterns, path) || (moves && exclude_moves(patterns, path));
 }
 
-// Remembers the inode of `fd` under the fid that the frame names. Takes `fd` over.
+// Remembers the inode of `fd` under the fid frame->other. Takes `fd` over.
 static int add_inode(struct job *job, int fd, bool writable)
 {
 	char path[EXCLUDE_PATH_BYTES];
@@ -213,6 +214,9 @@ static int do_syncfs(struct job *job)
 	return sync_later(job->receiver, job->frame, handle_open(&job->receiver->parts, &job->on->handle, O_RDONLY));
 }
 
+// What prepare() makes sure of before a step runs. DATA: `on` is a regular file, open for reading and writing.
+// OTHER: frame->other is a known fid. DIRECTORY: `on` is a directory, and `name` is not excluded in it.
+// OTHER_DIRECTORY: the same for `other` and `second`.
 enum need {
 	DATA = 1,
 	OTHER = 2,

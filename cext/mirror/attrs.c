@@ -194,8 +194,8 @@ void do_setattr(struct worker *worker)
 	const struct fuse_setattr_in *in = (const void *)worker->body;
 	struct inode *inode = inode_of(fs, worker->in->nodeid);
 	int kind = in->valid & FATTR_SIZE ? MIRROR_EVENT_WHOLE : MIRROR_EVENT_INODE;
-	// The activity log notes a change to a small file only by marking the file's directory. A truncate can make the
-	// file large, and then the file needs a mark of its own. So dirty.c needs the new size.
+	// The coarse event for a change to a small file names only the file's directory. A truncate can make the
+	// file large, and then the file needs a coarse event of its own. So dirty.c needs the new size.
 	uint64_t end = in->valid & FATTR_SIZE ? in->size : 0;
 
 	change_run(worker, &(struct change_plan){kind, inode, 0, end, set_attributes, (void *)in});

@@ -33,7 +33,8 @@
 
 // The system calls that applying frames needs, and those of Python, libc and OpenSSL beside it. make_filter() allows a
 // few more with certain arguments, and answers EPERM for other arguments. All other calls answer ENOSYS, as if the
-// kernel did not have them.
+// kernel did not have them. Two exceptions: calls of the x32 ABI answer EPERM, and a call of another architecture,
+// such as i386, kills the process.
 static const int allowed_calls[] = {
     // files that are open
     SYS_read,

@@ -136,6 +136,7 @@ static void close_stream(struct mirror *fs)
 }
 
 // Sets the state, and answers with `error` every operation that waits.
+// Changes nothing while the state is MIRROR_PAIRED or MIRROR_REFUSING.
 static int change_state(struct mirror *fs, int state, int error)
 {
 	struct pending *list;

@@ -183,7 +183,7 @@ struct mirror {
 	uint64_t progress_ns;		// time of the peer's last answer other than ACK_ALIVE
 	bool slow;			// the peer has been busy or silent for over half of `peer_ms`
 	bool full;			// the peer's disk is full, and an event said so
-	uint64_t full_since_ns;		// when the peer first reported its full disk
+	uint64_t full_since_ns;		// when the peer first reported its full disk during this wait for room
 	uint64_t full_heard_ns;		// when it last did; it repeats that several times a second
 	bool sender_on, ack_thread_on;	// the thread was started, and is not joined yet
 	struct chunk *queue, *queue_last;

@@ -72,7 +72,7 @@ int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool writ
 	inode->fd = -1;
 	// An open descriptor keeps an unlinked file alive: a program on the primary may still have it open.
 	// A file made with O_TMPFILE vanishes if it is closed before it has a name.
-	// So for such files the limit is 50 % higher.
+	// So the limit is 50 % higher for a file that has no name at this moment.
 	if (receiver->open_files < receiver->open_limit + (st.st_nlink ? 0 : receiver->open_limit / 2)) {
 		inode->fd = fd;
 		inode->writable = writable;

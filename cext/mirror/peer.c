@@ -171,7 +171,8 @@ static void take_end(struct mirror *fs, int code)
 	drop_peer(fs, code ? code : EPIPE, code ? why : "the peer closed the connection");
 }
 
-// Reads the acknowledgements that have arrived. 1, 0 if there was none, -1 when the connection is over.
+// Reads the acknowledgements that have arrived. Returns 1 if it has read some bytes, 0 if there were none, and -1 when
+// the connection is over.
 static int read_acks(struct mirror *fs)
 {
 	struct pending *list = NULL, **done = &list;

@@ -43,7 +43,7 @@ struct intake { // the part of the stream that is in memory
 	char *buffer;
 	size_t start, end; // received, but not applied yet
 	size_t unacked;	   // payload bytes applied since acknowledge() ran, plus FRAME_COST for each frame
-	bool ack_wanted;   // the primary waits for an ack
+	bool ack_wanted;   // the primary waits for the ack of an applied frame; syncs do not count
 };
 
 struct receiver {

@@ -100,8 +100,8 @@ def rollback(
 ) -> None:
     """Undo the last change of the configuration.
 
-    A second `farmctl rollback` brings an applied change back. To go further back, name a REVISION that `farmctl
-    history` shows. The keys, the servers and their addresses stay as they are now.
+    If you made the change with `farmctl apply`, a second rollback undoes the first one. To go further back, name a
+    REVISION that `farmctl history` shows. The keys, the servers and their addresses stay as they are now.
     """
     if revision is None:  # An order with a number is safe to repeat if its answer gets lost.
         revision = _before_last_change(session.client().configuration().data)
@@ -192,7 +192,7 @@ def change(session: Session, *, is_quiet: bool = False, **wanted: Any) -> int:
 
 
 def _order(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
-    """Order the change, and once more if a restart of farmd cuts the answer off. The next farmd has the same socket."""
+    """Order the change. If a restart of farmd cuts the answer off, ask the new farmd, unless a repeat is unsafe."""
     try:
         return client.change_configuration(**wanted)
     except AnswerLost:

@@ -104,8 +104,8 @@ def ready(
     With --alone NODE serves without a majority of the voters, until a majority is back. Use --alone only when the other
     servers are lost for good. If they run and only cannot be reached, clients get answers from both sides, and both
     sides write to their databases. A database goes on with the copy on NODE. That copy may lack what was written while
-    NODE was away. If NODE serves nobody when you give the order, its own open connections are reset, too.
-    The command warns of each such copy that is not primary now. At a terminal it then asks first.
+    NODE was away. So the command warns of each mirror module whose copy on NODE is not the primary now. At a terminal
+    it then asks whether to go on. If NODE serves nobody when you give the order, its open connections are reset.
     """
     client = session.client()
     if alone and warn_of_old_copies(client, node) and not yes and sys.stdin.isatty():

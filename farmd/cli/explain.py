@@ -121,7 +121,7 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str | None]:
-    """VIP:PORT with or without /tcp or /udp; `portless`: VIP will do. BadRequest if it is none."""
+    """Parse VIP:PORT with an optional /tcp or /udp. With `portless` the port may be missing. Raises BadRequest."""
     place, slash, name = text.partition("/")
     endpoint = parse_endpoint(place)
     if endpoint.port is None and not portless:

@@ -62,7 +62,7 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     """The commands to run after `create` on the first node, or on the second."""
     start = f"farmctl mirror start {config.name}"
     promote = f"farmctl mirror promote {config.name} --accept first"
-    where = f"on the node whose files are the first content (the other's are lost):\n  {promote}"
+    where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = "If the other node has the mirror's data already, that is all: this node gets a copy."
         return f"Next, on both nodes:\n  {start}\n{known}\nIf the mirror is new, {where}"

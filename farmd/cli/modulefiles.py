@@ -380,7 +380,7 @@ def _wait(session: Session, name: str, *, is_removed: bool, patient: bool) -> Mo
 
 
 def _members(session: Session) -> list[MemberData]:
-    """The serving nodes; none if farmd cannot say."""
+    """All members except witnesses, whether they are up or not; none if farmd cannot say."""
     try:
         return [one for one in session.client().status().data["members"] if one["role"] == Role.NODE]
     except FarmError:

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module add` for a ready module: farmd plans it, the servers check it, and a person agrees."""
+"""`farmctl module add` for a ready module: farmd plans it, the servers check it, and a person agrees.
+
+A *ready module* is a template that comes with farmd, such as `nginx`.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ def show_ready(session: Session) -> None:
     modes = answer.data.get("modes", {})
     rows = [(name, modes.get(name, ""), title) for name, title in answer.data["modules"].items()]
     text = "To add one of them: farmctl module add NAME --vip ADDRESS, for mode mirror also --with NODE"
-    text += ".\nAny service is named with --service UNIT, a folder with --directory PATH."
+    text += ".\nIf farmd does not find service or data, add --service UNIT or --directory PATH."
     session.show(answer, f"{table(('READY', 'MODE', 'WHAT IT IS'), rows)}\n\n{text}")
 
 

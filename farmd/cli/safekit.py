@@ -102,12 +102,12 @@ def _state(call: _Call) -> int:
     return 0
 
 
-def _count(call: _Call) -> int:
+def _ignore_loop_command(call: _Call) -> int:
     """`incloop`, `checkloop` and `resetloop` do nothing: farmd counts the restarts that a script orders with `-i`."""
     return 0
 
 
-def _open_traffic(call: _Call) -> int:
+def _ignore_setgroups(call: _Call) -> int:
     """`saferpc_send vipd SETGROUPS ...` does nothing. farmd gives a node clients while its application is healthy."""
     return 0
 
@@ -132,10 +132,10 @@ _HANDLERS: dict[str, Callable[[_Call], int]] = {
     "set": _set,
     "get": _get,
     "state": _state,
-    "incloop": _count,
-    "checkloop": _count,
-    "resetloop": _count,
-    "saferpc_send": _open_traffic,
+    "incloop": _ignore_loop_command,
+    "checkloop": _ignore_loop_command,
+    "resetloop": _ignore_loop_command,
+    "saferpc_send": _ignore_setgroups,
     "xpath-get": _xpath,
 }
 

@@ -102,7 +102,7 @@ class Session:
 def wait_for_start(socket: Path) -> None:
     """Wait for the socket of a farmd that systemd has just started: `systemctl start` returns seconds earlier.
 
-    Only an order's first call waits. Later, the order must notice that farmd has ended.
+    Only the first call in a run of farmctl waits. If the socket is missing later, the command must notice at once.
     """
     if socket == DEFAULT_SOCKET:
         wait_until(lambda: os.path.exists(socket) or not _is_unit_active(), _START_S)

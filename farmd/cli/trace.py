@@ -58,6 +58,8 @@ def trace(
     The trace also shows resets, retransmits and drops of VIP connections. Each packet has the filter's verdict with its
     reason, rule, bucket and owner. The last lines say how many packets the filter judged altogether. Needs root,
     python3-bpfcc and kernel headers.
+
+    The verdict `tx` means that the filter answered the packet itself, or sent it on to another node.
     """
     from farmd.base.errors import error_of
     from farmd.config import farmfile

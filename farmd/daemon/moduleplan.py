@@ -150,7 +150,7 @@ async def look_there(
     if removed_s is not None and found.get("origin") and found.get("origin") == answer.data.get("origin"):
         has_written = answer.data.get("written_us", 0) / 1e6 > removed_s + _CLOCKS_S
         if has_written or answer.data.get("is_used"):
-            loses = f"{other} has worked with a copy of the same data since the module's removal, and would lose that"
+            loses = f"{other} has used its copy since the module was removed, and would lose the changes made there"
             return OtherData(note, loses)
     loses = f"{other} has more data there ({theirs}) than this server ({ours}), and would lose them"
     return OtherData(note, loses if there > here + _FRESH_BYTES else "")

@@ -84,10 +84,10 @@ def test_a_database_that_went_on_at_the_other_server_is_not_overwritten_unasked(
         (tmp_path / "modules/.earlier/db/1/module.toml").write_text('directories = ["/srv/db"]')
     removed_s = modulestore.removed_s(tmp_path / "farm.toml", "/srv/db")
     loses = asyncio.run(moduleplan.look_there(other, "node2", ["/srv/db"], removed_s=removed_s)).loses
-    assert loses.startswith("node2 has worked with a copy") is (was_mirrored and origin == 7 and is_used)
+    assert loses.startswith("node2 has used its copy") is (was_mirrored and origin == 7 and is_used)
     stopped_again = cast(ClusterNodes, Other(GB, written_s=time.time() + 60))
     loses = asyncio.run(moduleplan.look_there(stopped_again, "node2", ["/srv/db"], removed_s=removed_s)).loses
-    assert loses.startswith("node2 has worked with a copy") is (was_mirrored and origin == 7)
+    assert loses.startswith("node2 has used its copy") is (was_mirrored and origin == 7)
 
 
 @pytest.mark.parametrize(

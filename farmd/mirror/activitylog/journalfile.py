@@ -96,7 +96,10 @@ def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | N
 
 
 def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> None:
-    """Begin an empty journal, or one that holds `bitmap`. Raises OSError."""
+    """Begin an empty journal, or one that holds `bitmap`. Raises OSError.
+
+    If `bitmap` is too large for a dump, this begins no edition, and does not report that.
+    """
     with closing(open_for_writing(path, mirror)[0]) as file:
         file.begin(bitmap or Bitmap())
 

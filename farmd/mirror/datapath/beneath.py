@@ -146,7 +146,10 @@ def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
 
 
 def open_below(root: int, path: bytes, flags: int) -> int:
-    """Open `path` below `root`, never through a symlink, never out of it or onto another mount. Raises OSError."""
+    """Open `path` below `root`, never through a symlink and never out of `root`. Raises OSError.
+
+    The path may enter another mount only in its first step, from a root over several directories into a part.
+    """
     return checked(library()[1].mirror_open_below(root, path, flags))
 
 

@@ -34,7 +34,7 @@ class MountState(StrEnum):
     UNDECIDED = "undecided"
     """The peer is lost. They are made here, but do not return yet (suspended I/O)."""
     REFUSING = "refusing"
-    """They fail with EIO."""
+    """They fail with EIO, unless the file is excluded from replication."""
 
 
 MOUNT_TRANSITIONS: Transitions = {

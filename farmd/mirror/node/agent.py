@@ -81,9 +81,7 @@ class Agent:
         self.post = self._queue.put_nowait
         self._urgent: on.Event | None = None
         """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
-
-        Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced.
-        """
+        Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced."""
         self._orders: dict[int, tuple[Order, asyncio.Future[None]]] = {}
         """By `id(order)`: the order, and the future on which the caller of `order` waits."""
         self._tasks = Tasks(self._task_failed)

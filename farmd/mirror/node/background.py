@@ -17,7 +17,10 @@ class Background:
         self._what, self._send = what, send
         self._thread: threading.Thread | None = None
         self.is_over = True
-        """The last work has ended, so the next may begin. The owner sets this to abandon work that is still running."""
+        """The last work has ended, so the next may begin.
+
+        The owner may also set this after it has aborted the work. `begin` then waits for that work's thread to end.
+        """
 
     def begin(self, work: Callable[..., Message], *fds: int) -> None:
         """Start `work`, which returns the event that reports its end. Raises ValueError if work is running.

@@ -152,7 +152,8 @@ class AgentCalls:
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
         """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
 
-        farmd sends `stop` with `for_removal` when it removes a module. This check lets that order pass.
+        Only `swap` on a primary and `stop` on a secondary are checked. A `stop` passes if it has `force` or
+        `for_removal`. farmd sets `for_removal` when it removes a module.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
         # Check during a resync, too: the resync may end before the core gets the order.

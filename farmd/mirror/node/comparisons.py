@@ -159,7 +159,7 @@ class Comparisons:
         return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
-        """Save what a verify's first pass has found, if the second comparison of those names was not completed.
+        """Save the findings of a verify that has timed out or found too much. No second comparison has confirmed them.
 
         A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
         they were just being written, so they must not prevent a failover.

@@ -2,8 +2,9 @@
 """The sandbox in which a *trial* starts a module's application, as a test, on a clone of the secondary's copy.
 
 `farmd.mirror.node.trial` starts this as the first process of its own mount, network, IPC and process namespaces. The
-clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty and writable.
-All else is read-only. There is no network but the loopback. When the script ends, all that it started is killed.
+clones are at the paths of their directories. The folders for temporary files, sockets and logs are empty.
+These folders and the clones are writable; all else is read-only.
+There is no network but the loopback. When the script ends, all that it started is killed.
 
 The request comes on standard input, and its answer goes to standard output, both as lines of `farmd.base.lineformat`.
 The script writes to standard error.

@@ -69,7 +69,7 @@ class CopySnapshot:
         self._next_look_s = 0.0
         self._is_damaged = False
         self.lost = ""
-        """Why this resync has no usable snapshot although files can share blocks here; else empty."""
+        """Why this resync's snapshot failed, is damaged or was given up. Empty also if files cannot share blocks."""
         self.on_lost: Callable[[str], None] = lambda _: None
         """Called with each new reason in `lost`."""
 

@@ -27,7 +27,7 @@ class HandshakeResult(StrEnum):
     If this node acknowledges writes alone, the result is SPLIT_BRAIN instead.
     """
     SPLIT_BRAIN = "split-brain"
-    """Each copy has writes that the other does not know. The administrator chooses which counts."""
+    """Each copy may have writes that the other does not know. The administrator chooses which counts."""
     FOREIGN = "foreign"
     """The peer belongs to another mirror, or has this node's own number."""
 

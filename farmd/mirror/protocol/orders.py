@@ -46,8 +46,8 @@ class Demote:
     force: bool = False
     """Do not wait for a disk that hangs. The copies are then as after a crash.
 
-    With `force` the primary also resigns although programs still use the directory. It gives them less time to close
-    their files (`FORCED_IDLE_WAIT_S`).
+    `--force` also lets the primary resign while programs use the directory. This field does not decide that: the agent
+    does, before it gives the order to the core (`AgentCalls._give_to_core`).
     """
 
 

@@ -56,7 +56,7 @@ def why_no_resync(state: MirrorState) -> str:
 
 
 def _is_given_up(theirs: Hello) -> bool:
-    """The peer's copy is blank, or a comparison of everything has begun to overwrite it."""
+    """The peer's copy is blank, or the peer has become the target of an unfinished resync that compares everything."""
     return theirs.generation.epoch == 0
 
 

@@ -153,7 +153,7 @@ class MirrorState:
     """This node's last `Hello` over this connection."""
     split_brain: bool = False
     handed_over: bool = False
-    """This node told the peer to take over, and has not heard yet whether the peer became primary."""
+    """This node told the peer to take over, and has not heard the outcome yet. Losing the peer also clears this."""
     is_full: bool = False
     """The disk of this copy has no room left."""
     lost_when_full: bool = False
@@ -192,9 +192,9 @@ class MirrorState:
     last_flush: int = 0
     """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
     tally_goal: int | None = None
-    """The activity log waits until both nodes have this tally. None: it does not wait."""
+    """The activity log may forget the synced changes when both nodes have this tally. None: the log is not waiting."""
     sync_number: int = 0
-    """The number of the last DisksSynced."""
+    """The number of the `DisksSynced` that set `tally_goal`. `MayForget` gives it back to the activity log."""
     lost_register: Register | None = None
     """A register that lost this primary's generation. This node rewrites it when the peer has answered `Consistent`."""
     claim_at_ns: int = FAR_NS

@@ -57,9 +57,12 @@ class DifferenceKind(IntEnum):
     META = 5
     LINKS = 6
     CHANGING = 7
-    """The source's file changed each time it was read, so the target's file may mix contents of two moments."""
+    """The source's file changed each time it was read, so the target's file may mix contents of two moments.
+
+    Or the file could not be read, because a program had a file lease on it (F_SETLEASE).
+    """
     UNREADABLE = 8
-    """The name was not compared: the source cannot read it, or another file system is mounted there."""
+    """The name was not compared: the source cannot read it, its path is too long, or either end has a mount there."""
 
 
 PHASES = ("greeting", "comparing directories", "contents", "making durable", "done")

@@ -202,8 +202,8 @@ class RoundSender:
     def _send_suspect_folder(self, path: bytes) -> None:
         """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
 
-        If a large file has one name, the nodes compare only its size. If it has several, they compare its contents.
-        A large file that the target lacks, or has in another size, is left to the next round. Before that round, the
+        If a large file has several names, `_send_linked` deals with it. If it has one, the nodes compare only its size.
+        If the target lacks that file, or has it in another size, it is left to the next round. Before that round, the
         primary marks the file's path in its activity log.
         """
         names = None if path in self._done or excludes(self._excluded, path) else self._list(path)
