@@ -8,10 +8,12 @@ import difflib
 import json
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
 
+from farmd.base.errors import ConfigError
 from farmd.config.storeplace import CREDENTIALS
 from farmd.config.tomltext import tables
 
@@ -44,8 +46,17 @@ class ClusterFiles:
         return replace(earlier, keys=self.keys)
 
     def undone_to(self, earlier: ClusterFiles) -> ClusterFiles:
-        """As `with_those_of`, and members keep their present addresses: a person may have deleted the old ones."""
-        return replace(self.with_those_of(earlier), farm_toml=_with_addresses_of(earlier.farm_toml, self.farm_toml))
+        """As `with_those_of`, and members keep their present addresses and names.
+
+        A person may have deleted the old addresses. A name is also in `[node]`, which no revision changes.
+        """
+        text, modules = _with_addresses_of(earlier.farm_toml, self.farm_toml), dict(earlier.modules)
+        for old, new in _renamed(text, self.farm_toml):
+            text = _with_name(text, old, new)
+            for path, file in modules.items():
+                if path.partition("/")[2] == "module.toml":
+                    modules[path] = replace(file, data=_with_name(file.data.decode("utf-8-sig"), old, new).encode())
+        return replace(self.with_those_of(earlier), farm_toml=text, modules=modules)
 
     def encode(self) -> dict[str, Any]:
         """As plain JSON values, secrets included."""
@@ -150,3 +161,30 @@ def _with_addresses_of(text: str, now: str) -> str:
         return found[0] if new is None else found[1] + json.dumps(new)
 
     return re.sub(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""", move, text)
+
+
+def _renamed(text: str, now: str) -> list[tuple[str, str]]:
+    """The old and the new name of each member of `text` whose addresses have another name in `now`."""
+    old, new = ({tuple(one["addresses"]): one["name"] for one in tables(it).get("member", ())} for it in (text, now))
+    return [(name, new[place]) for place, name in old.items() if new.get(place, name) != name]
+
+
+def _with_name(text: str, old: str, new: str) -> str:
+    """A farm.toml or module.toml that calls the member `old` by the name `new`.
+
+    A group or a path may have the same name. So this tries each place, and lets the TOML reader say what it names.
+    """
+    for found in reversed(list(re.finditer(re.escape(old), text))):
+        tried = text[: found.start()] + new + text[found.end() :]
+        with suppress(ConfigError):
+            if _members_named(tried).count(new) > _members_named(text).count(new):
+                text = tried
+    return text
+
+
+def _members_named(text: str) -> list[str]:
+    """Each mention of a member in a farm.toml or module.toml."""
+    file = tables(text)
+    names = [one.get("name") for one in file.get("member", ())]
+    names += [name for one in (file, *file.get("group", ())) for name in one.get("weights", ())]
+    return [*names, *file.get("farm", {}).get("voters", ()), *file.get("nodes", ())]

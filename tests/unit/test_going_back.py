@@ -16,6 +16,7 @@ from farmd.cli.configuration import _before_last_change
 from farmd.daemon.apirequest import Body
 from farmd.daemon.changewarnings import undo_warning, warnings, weights_warning
 from farmd.model.nodes import NodeId
+from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.unit import farms
 from tests.unit.test_configuration import Cluster, api_of
 
@@ -72,7 +73,7 @@ def test_a_confirmation_fails_if_its_locks_come_too_late(waiting: Cluster, monke
     assert [one.newest().number for one in waiting.keepers.values()] == [2, 2, 2]
 
 
-@pytest.mark.parametrize("more", [("node1", "web1"), ("number = 1", "number = 7"), ("2.100", "2.200")])
+@pytest.mark.parametrize("more", [("number = 1", "number = 7"), ("2.100", "2.200")])
 @pytest.mark.parametrize("indent", ["", "  "])
 def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tuple[str, str], indent: str) -> None:
     keeper = Cluster(tmp_path).keepers["node0"]
@@ -82,6 +83,28 @@ def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tupl
     new = old.next(replace(old.files, farm_toml=moved.replace(*more)), "", "ops", "a test", 60)
     assert new.taken_back(old).files.farm_toml == moved
     assert "keep their new addresses" in undo_warning(old.files, old.files, new.files, keeper.farm_toml)
+
+
+@pytest.mark.parametrize("more", [("", ""), ("192.0.2.12", "192.0.2.22")])
+def test_an_undo_keeps_a_new_name_wherever_it_means_the_member(tmp_path: Path, more: tuple[str, str]) -> None:
+    first = Cluster(tmp_path).keepers["node0"].newest().files
+
+    def files(name: str, weight: int, edit: tuple[str, str] = more) -> ClusterFiles:
+        text = first.farm_toml.replace("node1", name).replace("[farm]", f"[farm]\nvoters = ['{name}']")
+        text += f'[[group]]\nname = "node1"\nweights = {{ {name} = {weight}, node10 = 1 }}\n'
+        module = f'nodes = ["node0", "{name}"]\nstart = "node1"\n[weights]\n{name} = {weight}\n'
+        return replace(first, farm_toml=text.replace(*edit), modules={"db/module.toml": StoredFile(module.encode())})
+
+    assert files("web1", 9).undone_to(files("node1", 5, ("", ""))) == files("web1", 5)
+
+
+def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Path) -> None:
+    keeper = Cluster(tmp_path).keepers["node0"]
+    old = keeper.newest().files
+    text = old.farm_toml.replace("node1", "web1").replace("number = 1", "number = 7")
+    assert "and names" in undo_warning(old, old, replace(old, farm_toml=text), keeper.farm_toml)
+    with pytest.raises(Refused, match="whether web1 is a new name of node1"):
+        undo_warning(old, old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
 
 
 def test_diff_names_a_server_that_has_loaded_other_files(tmp_path: Path) -> None:
