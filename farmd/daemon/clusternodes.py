@@ -79,12 +79,17 @@ class ClusterNodes(Part):
         return False
 
     async def show(self) -> PartStatus:
-        """A warning if the key file is lost. farmd and its engine go on with the keys that they have read."""
-        if await asyncio.to_thread(os.path.exists, self._config.key_file):
-            return PartStatus()
-        text = f"{self._config.key_file} is missing: `farmctl apply` and `reload` fail on {self._config.me.name}"
-        step = "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had"
-        return PartStatus(problems=[ProblemData(severity="warning", text=text, next_step=step)])
+        """Warnings: a change of keys is unfinished; the key file is lost, so farmd uses the keys that it has read."""
+        problems = []
+        if len(self._ring.keys) > 1:
+            text = "a change of the cluster's keys is unfinished: the old keys still work"
+            step = "If `farmctl remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl rekey`"
+            problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        if not await asyncio.to_thread(os.path.exists, self._config.key_file):
+            text = f"{self._config.key_file} is missing: `farmctl apply` and `reload` fail on {self._config.me.name}"
+            step = "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had"
+            problems.append(ProblemData(severity="warning", text=text, next_step=step))
+        return PartStatus(problems=problems)
 
     async def call(
         self,

@@ -350,7 +350,7 @@ class ConfigurationApi(Part):
         text = f"revision {newest.number} has the same files already"
         edited = self._keeper.farm_toml.with_name(folder.EDITED)
         if edited.exists():
-            text += f"; a change by {newest.made_by} replaced an earlier edit, which is kept in {edited}"
+            text += f"; farmd did NOT apply an edit that is kept in {edited}: `farmctl events` says when and why"
         return text
 
     # -- for the other servers ------------------------------------------------------------------------------------

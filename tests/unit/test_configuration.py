@@ -31,6 +31,7 @@ from farmd.config.keyring import KeyRing
 from farmd.daemon.admission import ClusterAdmission
 from farmd.daemon.apirequest import Body
 from farmd.daemon.changeround import LOCK, NEWEST, TAKE, AskServer
+from farmd.daemon.clusternodes import ClusterNodes
 from farmd.daemon.configuration import ConfigurationKeeper
 from farmd.daemon.configurationapi import ConfigurationApi
 from farmd.daemon.filechanges import back_to
@@ -994,6 +995,29 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
     api._former = api._find_former()
     (problem,) = asyncio.run(api.show()).problems
     assert problem["text"].endswith("has node3, node4 and node5, which may still know the cluster's keys")
+
+
+def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Cluster) -> None:
+    config, files = cluster.keepers["node0"].here()
+    shown = []
+    for step in KeyStep:
+        files = after(step, files, Mock())
+        nodes = ClusterNodes(config, KeyRing.parse(files.keys["farm.key"], config.key_file))
+        shown.append([problem["text"] for problem in asyncio.run(nodes.show()).problems])
+    warning = "a change of the cluster's keys is unfinished: the old keys still work"
+    assert shown == [[warning], [warning], []]
+
+
+def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_aside(cluster: Cluster) -> None:
+    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
+    keeper = cluster.keepers["node1"]
+    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
+    folder.go_back(keeper.farm_toml, keeper.archive)
+    assert api_of(keeper)._nothing_new(keeper.newest()) == (
+        "revision 1 has the same files already; farmd did NOT apply an edit that is kept in "
+        f"{keeper.farm_toml}.edited: `farmctl events` says when and why"
+    )
 
 
 def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
