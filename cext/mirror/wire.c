@@ -41,6 +41,9 @@ const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch)
 		return "a change is longer than allowed";
 	if ((uint64_t)frame->name_len + frame->second_len > frame->size)
 		return "a file name is longer than the change that carries it";
+	// The receiver writes `size` bytes from behind the names. With a name it would read beyond the frame.
+	if (frame->op == WIRE_WRITE && (frame->name_len || frame->second_len))
+		return "a write has a file name";
 	if (frame->epoch != epoch)
 		return "it belongs to another generation";
 	if (frame->seq != seq)

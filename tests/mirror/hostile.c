@@ -247,6 +247,9 @@ static void frames(int root)
 	expect("unknown operation", root, EBADMSG, "does not know");
 	add(&stream, (struct frame){.op = WIRE_WRITE, .fid = 99}, 0, 0, "x", 1);
 	expect("unknown inode", root, EBADR, "write");
+	add(&stream, (struct frame){.op = WIRE_CREATE, .fid = 1, .other = 2, .mode = 0644}, "overread", 0, 0, 0);
+	add(&stream, (struct frame){.op = WIRE_WRITE, .fid = 2}, "name", 0, "x", 1);
+	expect("a write with a name", root, EBADMSG, "write has a file name");
 	memset(stream.bytes, 'x', 500);
 	stream.size = 500;
 	expect("noise", root, EBADMSG, "not a mirror's stream");
