@@ -95,13 +95,15 @@ def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | N
     return JournalFile(path, mirror), None
 
 
-def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> None:
+def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> bool:
     """Begin an empty journal, or one that holds `bitmap`. Raises OSError.
 
-    If `bitmap` is too large for a dump, this begins no edition, and does not report that.
+    False: `bitmap` is too large for a dump, so the journal says only "everything".
     """
     with closing(open_for_writing(path, mirror)[0]) as file:
-        file.begin(bitmap or Bitmap())
+        if not (fits := file.begin(bitmap or Bitmap())):
+            file.begin(Bitmap(everything=True))
+        return fits
 
 
 def load(path: Path, mirror: bytes) -> Bitmap:

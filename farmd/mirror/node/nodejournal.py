@@ -178,8 +178,8 @@ class NodeJournal:
             return  # a damaged journal counts as "everything" already
         if not bitmap.everything:
             bitmap.everything = True
-            clear(self.path, self.owner, bitmap)
-            self.has_unsynced_data = True
+            # If the single marks do not fit, "everything" must stay after the sync.
+            self.has_unsynced_data = clear(self.path, self.owner, bitmap)
 
     @property
     def must_compare_all(self) -> bool:
