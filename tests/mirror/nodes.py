@@ -152,6 +152,7 @@ class MirrorNode:
     def uncover(self) -> None:
         """As after a reboot: nothing that the mirror mounted is there any more. The node must be stopped."""
         covers.uncover(load(self.state / "m"), self.state / "m")
+        (self.state / "m" / "covered-in").write_text("an earlier boot")
 
     def mount_second(self, kind: str, disk: Callable[[], Disk]) -> None:
         """A file system for its second directory: `tmpfs`, or `ext4` on a disk whose power can fail."""

@@ -173,7 +173,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
         begin(nodes)
         equal(nodes)
         two.ctl("stop")
-        two.uncover()
+        unmount(two.places["data"])
         if plan == "compare":
             (two.places["data"] / "stray").write_text("by a program that has ended")
         with pytest.MonkeyPatch.context() as patch:
@@ -182,10 +182,25 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
             if how != "no real boot":
                 patch.setattr(covers, "boot_id", lambda: "the next boot")
             distrust_uncovered_copies(two.state, at_boot=how != "by hand")
+        assert FlagFile(two.state / "m" / covers.BYPASSED).is_set == (how == "no real boot")
         assert [error for _, error in cover_all(two.state)] == [None]
         two.ctl("start")
         equal(nodes)
         assert one.status()["last_resync"]["plan"] == plan
+
+
+def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked() -> None:
+    with TwoNodes("mcw") as nodes:
+        one, two = nodes.nodes
+        begin(nodes)
+        one.ctl("stop")
+        _below(one.places["data"], "printf commit >table").wait()
+        one.ctl("start")
+        two.wait("told of it", lambda status: "to keep what they wrote" in status["why"], 20)
+        assert "would be lost" in two.refused("promote")
+        one.ctl("promote")
+        equal(nodes)
+        assert (two.data / "table").read_text() == "commit"
 
 
 SYSTEMD_HAS_JOBS = """
@@ -326,8 +341,10 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
         assert status["role"] != "primary"
         one.wait("connected again", lambda status: "promote the other node, or fix" in status["trouble"])
+        one.wait("warning", lambda status: "Promoting the other node discards" in status["trouble"])
         one.wait("covered", lambda status: not status["data_path_pid"] and not status["barred"])
         assert is_covered(place)
+        assert FlagFile(one.state / "m" / covers.BYPASSED).is_set, "the next agent must know of it"
 
         nodes.nodes[chosen].ctl("promote", "--accept", "stale" if chosen else "nothing")
         equal(nodes)

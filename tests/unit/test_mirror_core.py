@@ -1058,6 +1058,12 @@ def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_on
     assert node.status().newer == newer
 
 
+def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last() -> None:
+    why = _beside(GIVEN_UP, replace(RECORD, history=(_era(G1, TWO),))).status().why
+
+    assert why.index("First look at its files") < why.index("promote this node") < why.index("--give-up")
+
+
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))
@@ -1072,7 +1078,7 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
         "--give-up",
         "deletes",
     )
-    assert "To keep them, promote this node: --accept stale" in text
+    assert "To keep this node's files and overwrite those of node 2, promote this node: --accept stale" in text
     assert sorted(steps, key=text.index) == list(steps)
 
 

@@ -60,7 +60,8 @@ BYPASSED = "bypassed"
 """This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
 
 The flag is set if `inuse.users` finds a backing directory in use, or if `farmctl mirror cover`, which runs at boot,
-cannot cover a directory. Removing farmd's package sets it, too (`leftbehind`).
+cannot cover a directory. Removing farmd's package sets it, too (`leftbehind`). So does a cover that somebody has
+removed (`note_unmounted_covers`, and `keep_covered` in the agent).
 `FlagFile.detail` holds the directory's path, if that is known.
 The flag stays set until this copy is promoted, or a resync has overwritten it.
 """
@@ -140,6 +141,16 @@ def note_bypass(folder: Path, path: Path | str = "") -> None:
     with suppress(OSError):  # The disk of `folder` has failed. The caller's own error matters more.
         if not (flag := FlagFile(folder / BYPASSED)).is_set:
             flag.set(os.fsencode(path))
+
+
+def note_unmounted_covers(config: MirrorConfig, folder: Path) -> None:
+    """Before covering a copy: set the flag BYPASSED if somebody has unmounted a cover since the server booted.
+
+    A disk that was mounted over a cover does not count: with `nofail` in fstab, that can happen at every boot.
+    """
+    for path in uncovered(config):
+        if had_cover(folder) and not places_of_cover(path):
+            note_bypass(folder, path)
 
 
 def _note_use(folder: Path, path: Path, programs: list[str]) -> Refused:

@@ -89,7 +89,8 @@ def distrust_uncovered_copies(state: Path, *, at_boot: bool) -> None:
             continue
         with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
             found = read_record(record)
-            if not (found and found.is_blank) and covers.uncovered(mirrorfile.load_or_recall(folder)):
+            if not (found and found.is_blank) and covers.uncovered(config := mirrorfile.load_or_recall(folder)):
+                covers.note_unmounted_covers(config, folder)
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
 

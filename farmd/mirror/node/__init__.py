@@ -11,7 +11,7 @@ Words:
     backing directory  the real directory with this node's copy. A *cover* hides it from programs (`datapath.covers`)
     touched            the copy was without its cover, so programs *may* have changed it
     bypassed           a program, mount or device was *found* that used the copy without the mirror, or
-                       `farmctl mirror cover` (run at boot) has failed, or farmd's package was removed
+                       `farmctl mirror cover` (run at boot) has failed, or farmd's package or a cover was removed
     record             what the core must still know after a crash, such as the copy's generation
     journal            the file of the activity log
     stream             the connection that brings each change from the primary to the secondary

@@ -49,6 +49,7 @@ class AgentFiles:
             # directory's disk is mounted late (`nofail` in fstab), over the cover, and a database starts there.
             # 3. The agent covers the directory again. No log names what the database has written.
             FlagFile(folder / MUST_COMPARE_ALL).set()
+            covers.note_unmounted_covers(config, folder)
         if not holds_copy:
             directories.refuse_subvolumes(config)
         with covers.close_copies_on_failure(folder):

@@ -211,6 +211,7 @@ class PrimarySide:
         if self._uncovered:
             self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
             self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
+            await asyncio.to_thread(covers.note_bypass, self._folder, min(self._uncovered))
             await self.mark_everything()  # If this raises, `_uncovered` stays, and the next call tries again.
             for path in sorted(self._uncovered):
                 self._post(CopyTouched(path))

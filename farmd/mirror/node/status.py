@@ -182,6 +182,8 @@ def _trouble(agent: Agent, *, connected: bool) -> str:
         step = ""  # No promotion would be granted.
     elif agent.core.status().newer == "this":
         step = "; fix the cause, and promote this node: its copy is the newer one"
+    elif agent.core.status().is_touched:
+        step += ". Promoting the other node discards what programs wrote here without the mirror"
     return agent.stepped_down + f" ({agent.trouble})" * bool(agent.trouble) + step
 
 

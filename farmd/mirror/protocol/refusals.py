@@ -86,7 +86,8 @@ def out_of_touch(state: MirrorState) -> Refused:
             f"{peer} was set up from scratch, and may have served without this node before that",
             f"First look at the files of {peer}: `status` there names their path. Usually its disk is new or empty: "
             f"then promote this node with `--accept stale`. Only if {peer} has newer files, run {GIVE_UP} here, and "
-            f"promote {peer} with `--accept first`: that deletes this node's files. To keep them, promote this node",
+            f"promote {peer} with `--accept first`: that deletes this node's files. To keep this node's files "
+            f"and overwrite those of {peer}, promote this node",
             Accept.STALE.word,
         )
     return Refused(

@@ -38,6 +38,8 @@ class MirrorStatus:
     """
     may_promote_either: bool
     """Nobody is primary, both copies are equal, and the core knows no reason to prefer one of the nodes."""
+    is_touched: bool
+    """See `MirrorState.is_touched`."""
     why: str
     """For people: the copies are in sync, or why they are not and what to do."""
 
@@ -56,6 +58,7 @@ def status_of(state: MirrorState) -> MirrorStatus:
         peer_history=state.peer_hello.history if state.peer_hello else (),
         newer=_newer(state),
         may_promote_either=_may_promote_either(state),
+        is_touched=state.is_touched,
         why=_why(state),
     )
 
@@ -173,6 +176,12 @@ def _whom_to_promote(state: MirrorState) -> str:
         return f"this node's disk hangs; {mend_the_disk(state)}"
     if theirs.hangs:
         return f"the disk of {peer} hangs: repair it, or promote this node"
+    if theirs.generation == BLANK and state.record.history[-1].node != state.settings.me:
+        return (
+            f"{peer} was primary last, and its copy is new or was given up. First look at its files: `status` there "
+            f"names their path. To overwrite them, promote this node. Only if they are newer, run {GIVE_UP} here, and "
+            f"promote {peer} with --accept first: that deletes this node's files"
+        )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.
     if is_equal and theirs.claiming and state.record.claim is None:
