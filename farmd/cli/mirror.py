@@ -334,10 +334,10 @@ def verify(
     name: NameArgument,
     repair: Annotated[bool, typer.Option("--repair", help="Send the other node the files that differ")] = False,
 ) -> None:
-    """On the primary: name the files that differ; exit 3 if any do.
+    """On the primary: name the files that differ.
 
     Programs may go on using the directory. With `--repair` the other node gets this node's version of those files.
-    Programs that write must wait during the repair.
+    Programs that write must wait during the repair. Exit 3 if a file still differs, or could not be compared.
     """
     result = _compare(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]

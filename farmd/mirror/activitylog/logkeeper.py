@@ -64,7 +64,8 @@ class LogKeeper:
         """Read the journal and start the threads. A missing or damaged journal means that everything may differ.
 
         `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
-        `has_unsynced_data`: the journal says "everything" only because of `NodeJournal.mark_unsynced_data`.
+        `has_unsynced_data`: the journal says "everything" only because this node has not yet synced what it received
+        as secondary (`NodeJournal.mark_unsynced_data`). The other marks are still valid.
         `await_tally` numbers each sync of both disks, and calls `synced` with that number. The log forgets what was
         synced only when the agent has called `may_forget` with that number.
         """

@@ -193,7 +193,7 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 
 def log_in_a_thread(form: str, *values: object) -> None:
-    """Have another thread write a warning. Call this in the event loop.
+    """Have another thread write a warning. The agent's event loop calls this while a disk hangs.
 
     The agent's standard error may be a file on the hanging disk. A blocked event loop could not answer `status`.
     """

@@ -137,7 +137,7 @@ class MirrorState:
     gate: AckGate = AckGate.CLOSED
     peer_sync: PeerSync = PeerSync.NONE
     log_usable: bool = True
-    """The activity log names everything in which this copy may differ from the peer's."""
+    """The activity log names all places where this copy may differ from the peer's."""
     session: int | None = None
     """Number of the control connection to the peer; None without one."""
     last_session: int = 0
