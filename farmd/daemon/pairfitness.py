@@ -109,8 +109,7 @@ class PairFitness:
         """Look again why the application could not start on this secondary. "" if nothing is found in time."""
         with suppress(FarmError, OSError):
             async with asyncio.timeout(_STANDBY_S):
-                await self._look(CopyRole.SECONDARY)
-            return self.problem["text"].partition(": ")[2] if self.problem else ""
+                return await self._look_as_secondary()
         return ""
 
     async def refuse_unfit_peer(self, firewall: ProblemData | None = None) -> None:
@@ -141,19 +140,32 @@ class PairFitness:
 
     async def _look(self, role: CopyRole) -> None:
         """Renew what `status` shows and what a swap goes by."""
-        name = self._config.name
-        if role is CopyRole.SECONDARY:
-            wrong, step = await self._unfit()
+        await (self._look_as_secondary() if role is CopyRole.SECONDARY else self._look_as_primary())
+
+    async def _look_as_secondary(self) -> str:
+        """Returns why the application could not start on this server, or ""."""
+        cause, step = await self._unfit()
+        verb = "could"
+        if not cause:
+            cause, step, verb = await self._other_settings(), "Give both servers the same settings", "might"
+        self._show(cause and f"{verb} not start on this server: {cause}", step, is_error=True)
+        return cause
+
+    async def _look_as_primary(self) -> None:
+        before = self._held
+        self._held, lacking = await datafolders.ask("outside", *self._directories())
+        if before and not self._held:
+            # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
+            await ApplicationCheckpoint(self._config.services, lambda: None).write()
+        wrong, step = self._not_copied() if self._held else self._not_here(lacking)
+        if wrong:
+            self._show(wrong, step, is_error=self._needs_links)
         else:
-            before = self._held
-            self._held, lacking = await datafolders.ask("outside", *self._directories())
-            if before and not self._held:
-                # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
-                await ApplicationCheckpoint(self._config.services, lambda: None).write()
-            wrong, step = self._not_copied() if self._held else self._not_here(lacking)
-        severity = "error" if wrong and (role is CopyRole.SECONDARY or self._needs_links) else "warning"
-        if role is CopyRole.PRIMARY and not wrong:
-            wrong, step = await self._outdated()
+            self._show(*await self._outdated(), is_error=False)
+
+    def _show(self, wrong: str, step: str, *, is_error: bool) -> None:
+        """Put what is `wrong` into `status`, and into an event if it is new. "" ends the problem."""
+        name, severity = self._config.name, "error" if is_error else "warning"
         text = f"module {name} {wrong}"
         if wrong and (self.problem is None or self.problem["text"] != text):
             self._tell("module.unfit", wrong, f"it {wrong}")
@@ -198,14 +210,13 @@ class PairFitness:
 
     async def _unfit(self) -> tuple[str, str]:
         """Why the application could not start on this server."""
-        before = "could not start on this server: "
         if missing := await self.missing():
-            return f"{before}{missing}", f"Install it as on {self._peer}"
+            return missing, f"Install it as on {self._peer}"
         for rule in self._config.rules:
             # Skip ranges: the application need not listen on every port of a range.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 port = f"{rule.ports.start}/{rule.protocol}"
-                return f"{before}another program listens on port {port}", "End that program: `ss -lnp` names it"
+                return f"another program listens on port {port}", "End that program: `ss -lnp` names it"
         if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
             raise Refused(f"module {self._config.name}", "its mirror does not answer", "Wait for the next check")
         copy = next(iter(copies.values()))
@@ -213,14 +224,15 @@ class PairFitness:
         owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         wrong = whose(owner, user, works_in=bool(self._config.pair and self._config.pair.works_in))
-        if wrong:
-            return f"{before}{wrong.format(self._peer)}", _SAME_USERS
+        return wrong.format(self._peer), _SAME_USERS
+
+    async def _other_settings(self) -> str:
+        """Which of the application's configuration files differ from the peer's, or ""."""
         if not (mine := await asyncio.to_thread(catalogue.settings_of, self._config.services)):
-            return "", ""
+            return ""
         theirs = (await self._nodes.call(self._peer, "GET", module_path(self._config.name))).data.get("settings", mine)
         differ = sorted(path for path in mine.keys() | theirs.keys() if mine.get(path) != theirs.get(path))
-        wrong = f"might not start on this server: {', '.join(differ)} is not as on {self._peer}" if differ else ""
-        return wrong, "Give both servers the same settings"
+        return f"{', '.join(differ)} is not as on {self._peer}" if differ else ""
 
 
 def whose(owner: int, user: str, *, works_in: bool) -> str:
