@@ -49,7 +49,8 @@ static int start_worker(struct mirror *fs)
 		return error;
 	}
 	fs->workers++;
-	return 0;
+	TEMP_FAILURE_RETRY(sem_wait(&fs->worker_ready));
+	return fs->worker_error;
 }
 
 static int prepare(struct mirror *fs, const struct mirror_config *config)
@@ -66,6 +67,7 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	fs->transport.fd = -1;
 	fs->device = -1;
 	fs->pending_end = &fs->first_pending;
+	sem_init(&fs->worker_ready, 0, 0);
 	pthread_mutex_init(&fs->stream_lock, NULL);
 	pthread_cond_init(&fs->stream_wake, NULL);
 	steady_cond_init(&fs->idle_wake);

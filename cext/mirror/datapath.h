@@ -16,6 +16,7 @@
 #define FARM_MIRROR_DATAPATH_H
 
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -148,6 +149,8 @@ struct mirror {
 	atomic_bool threads_must_end;
 	atomic_bool synced; // sync_here() has synced all that was written before the mount. Set after that sync
 	atomic_int alive;   // counts the workers that run; orders nothing
+	sem_t worker_ready; // a new worker posts this when it has set `worker_error`
+	int worker_error;   // 0, or the -errno for which the newest worker cannot serve
 
 	pthread_mutex_t inodes_lock; // guards `table`, `inode_count` and each inode's `lookups`
 	struct inode *root, **table;

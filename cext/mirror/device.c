@@ -234,10 +234,12 @@ void *device_worker(void *context)
 	struct worker *worker = context;
 	struct mirror *fs = worker->fs;
 	char *request = worker->memory + PAGE - BEFORE_DATA;
+	int error;
 
 	prctl(PR_SET_NAME, "mirror-fuse");
-	inode_thread_start();
-	while (!atomic_load(&fs->threads_must_end)) {
+	error = fs->worker_error = inode_thread_start();
+	sem_post(&fs->worker_ready);
+	while (!error && !atomic_load(&fs->threads_must_end)) {
 		ssize_t size = read(worker->device, request, REQUEST_BUFFER_BYTES - PAGE);
 
 		if (size >= (ssize_t)sizeof(struct fuse_in_header))

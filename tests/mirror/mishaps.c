@@ -89,6 +89,11 @@ int fsync(int fd)
 	return MISHAP() ?: (int)syscall(SYS_fsync, fd);
 }
 
+int unshare(int flags)
+{
+	return MISHAP() ?: (int)syscall(SYS_unshare, flags);
+}
+
 // Here the result comes late, so it may be out of date.
 int fstatat(int dir, const char *name, struct stat *st, int flags)
 {

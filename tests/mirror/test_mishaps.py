@@ -344,3 +344,15 @@ def test_an_old_modification_time_does_not_follow_a_new_one(pair: Pair, mishaps:
     time.sleep(1.5)  # The late thread has sent its time.
     pair.await_acks()
     assert differences(pair.backing, pair.copy) == []
+
+
+def test_nothing_is_mounted_if_a_worker_gets_no_umask_of_its_own(pair: Pair, mishaps: Mishaps) -> None:
+    pair.primary.close()
+    pair.primary = EngineProcess()
+    mishaps.order(pair.primary, "unshare", errno.ENOMEM, "mirror-fuse")
+    with pytest.raises(EngineError, match="threads cannot be started: Cannot allocate memory"):
+        pair.start()
+    assert str(pair.mount) not in Path("/proc/self/mounts").read_text()
+    pair.start()
+    (pair.mount / "file").touch()
+    assert os.listdir(pair.backing) == ["file"]
