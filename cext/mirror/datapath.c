@@ -67,6 +67,7 @@ static int prepare(struct mirror *fs, const struct mirror_config *config)
 	fs->transport.fd = -1;
 	fs->device = -1;
 	fs->pending_end = &fs->first_pending;
+	fs->times_end = &fs->times;
 	sem_init(&fs->worker_ready, 0, 0);
 	pthread_mutex_init(&fs->stream_lock, NULL);
 	pthread_cond_init(&fs->stream_wake, NULL);
@@ -178,6 +179,8 @@ static void forget_times(struct mirror *fs)
 		inode->refs--;
 		inode_retire(fs, inode);
 	}
+	fs->times_end = &fs->times;
+	fs->times_count = 0;
 }
 
 static int check_stream_id(struct mirror *fs, uint64_t stream_id)

@@ -193,7 +193,9 @@ struct mirror {
 	// Frames that the peer has not applied, and changes that wait for a decision.
 	struct pending *first_pending, **pending_end;
 	struct pending *syncs;	   // frames that the peer has applied, but not yet synced to its disk
-	struct inode *times;	   // inodes whose modification times must be sent
+	struct inode *times;	   // inodes whose modification times must be sent, oldest first
+	struct inode **times_end;  // the last link of `times`
+	size_t times_count;	   // the length of `times`
 	uint64_t report_round;	   // rises whenever the data path must report all extents again (dirty.c)
 	struct inode **names;	   // hash table for tree_find
 	struct mirror_stats stats; // `requests` grows atomically, without the lock, and orders nothing
@@ -318,7 +320,7 @@ void inodes_free(struct mirror *fs);
 // times.c: modification times are sent at fsync and once a second
 void times_note(struct mirror *fs, struct inode *inode); // lists the inode, if the peer needs its time
 void times_send(struct mirror *fs, struct inode *inode); // only if the inode is listed
-// Sends the times of up to 65,536 listed inodes. The others stay listed.
+// Sends the times of all inodes that are listed when the call begins.
 void times_send_all(struct mirror *fs);
 // The kernel has forgotten `count` look-ups of the inode. If none is left, this sends the inode's time, and frees the
 // inode unless a child still refers to it.

@@ -15,20 +15,23 @@ void times_note(struct mirror *fs, struct inode *inode)
 	if (fs->state != MIRROR_PAIRED || atomic_exchange(&inode->times_dirty, true))
 		return;
 	inode->refs++;
-	inode->times_next = fs->times;
-	inode->times_at = &fs->times;
-	if (fs->times)
-		fs->times->times_at = &inode->times_next;
-	fs->times = inode;
+	inode->times_next = NULL;
+	inode->times_at = fs->times_end;
+	*fs->times_end = inode;
+	fs->times_end = &inode->times_next;
+	fs->times_count++;
 }
 
 // stream_lock held. Clears `times_dirty` before the caller reads the time. So no change is missed: if a change comes
 // later, times_note() finds the flag cleared, and lists the file again.
-static void unlist(struct inode *inode)
+static void unlist(struct mirror *fs, struct inode *inode)
 {
 	*inode->times_at = inode->times_next;
 	if (inode->times_next)
 		inode->times_next->times_at = inode->times_at;
+	else
+		fs->times_end = inode->times_at;
+	fs->times_count--;
 	atomic_store(&inode->times_dirty, false);
 }
 
@@ -59,7 +62,7 @@ static struct inode *take_listed(struct mirror *fs, struct inode *inode)
 		inode = fs->times;
 	if (!inode || !atomic_load(&inode->times_dirty))
 		return NULL;
-	unlist(inode);
+	unlist(fs, inode);
 	return inode;
 }
 
@@ -69,12 +72,18 @@ void times_send(struct mirror *fs, struct inode *inode)
 		send_unlisted(fs, inode);
 }
 
+static size_t count_listed(struct mirror *fs)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	return fs->times_count;
+}
+
 void times_send_all(struct mirror *fs)
 {
 	struct inode *inode;
 
 	// The loop is bounded, because programs may change files as fast as their times are sent.
-	for (int i = 0; i < 65536 && (inode = take_listed(fs, NULL)); i++)
+	for (size_t left = count_listed(fs); left && (inode = take_listed(fs, NULL)); left--)
 		send_unlisted(fs, inode);
 }
 
