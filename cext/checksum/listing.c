@@ -189,7 +189,8 @@ static int reconcile_self(struct target *target, struct listing *listing)
 		return 0;
 	}
 	if (tree_stat(listing->fd, "", &mine) || xattrs_same(target, listing->fd, NULL, &wanted, &same))
-		return target_fail(target, errno, "reading", listing->folder->path, "");
+		return errno == EAGAIN ? list_in_next_sweep(target, listing->folder, "")
+				       : target_fail(target, errno, "reading", listing->folder->path, "");
 	if (same && meta_same(&listing->self, &mine.meta))
 		return 0;
 	// A copying pass itself changes a directory's mtime when it changes names in it. So it reports no directory

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 #include "../exclude.h"
+#include "hashset.h"
 #include "source.h"
 
 struct child {
@@ -128,6 +129,7 @@ struct listing {
 	struct scan scan;
 	struct buffer *body;
 	uint32_t request;
+	struct hashset listed; // the names so far
 };
 
 static void begin_entries(struct listing *listing)
@@ -155,6 +157,12 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 	// The target deletes what the list lacks. So an unreadable name is listed; a vanished name is not.
 	if (examine(&listing->scan, folder, entry, 1, scratch, &found) && errno == ENOENT)
 		return *entry->name ? 0 : -1;
+	// A directory may return a name twice if a program replaces that name meanwhile. The target refuses such a
+	// list.
+	int added = hashset_add(&listing->listed, digest_of(&run->secret, entry->name, strlen(entry->name)));
+
+	if (added <= 0)
+		return added ? run_fail(run, ENOMEM, "out of memory") : 0;
 	put_entry(listing->body, entry, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
 		  found.link_text, found.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {
@@ -198,6 +206,7 @@ static void serve_list(struct source *source, struct request *request, struct sc
 			put_u8(listing.body, (uint8_t)error);
 	}
 	send_entries(&listing, flags);
+	hashset_free(&listing.listed);
 }
 
 static void serve_probe(struct source *source, struct request *request, struct scratch *scratch)

@@ -93,6 +93,30 @@ def test_a_symlink_that_cannot_be_read_is_kept_on_the_target(pair: tuple[Path, P
     assert os.readlink(target / "link") == "older"
 
 
+@pytest.mark.parametrize(("times", "finding", "kept"), [(2, "META", b"newer"), (1000, "CHANGING", b"old")])
+def test_an_attribute_of_the_targets_directory_grows_while_it_is_read(
+    pair: tuple[Path, Path], times: int, finding: str, kept: bytes
+) -> None:
+    source, target = pair
+    (source / "folder").mkdir()
+    run(source, target)
+    os.setxattr(source / "folder", "user.growing", b"newer")
+    os.setxattr(target / "folder", "user.growing", b"old")
+
+    assert _copy_with_preloaded(pair, "growing", f"TIMES={times}") == f"{finding} folder"
+    assert os.getxattr(target / "folder", "user.growing") == kept
+
+
+def test_a_name_that_a_directory_returns_twice_is_copied(pair: tuple[Path, Path]) -> None:
+    source, target = pair
+    (source / "folder").mkdir()
+    run(source, target)
+    (source / "folder/file").write_text("new")
+
+    assert _copy_with_preloaded(pair, "twice", "CALL=SYS_getdents64") == "MISSING folder/file"
+    assert (target / "folder/file").read_text() == "new"
+
+
 def _copy_with_preloaded(pair: tuple[Path, Path], name: str, define: str) -> str:
     """The findings of a run in a process that has preloaded NAME.c."""
     library = pair[0].parent / f"{name}.so"
