@@ -16,7 +16,7 @@ from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.errors import Unhealthy
 from farmd.cli.mirrordirs import directories_of
-from farmd.cli.mirrorshow import bar, findings, next_steps, summary
+from farmd.cli.mirrorshow import bar, findings, next_steps, step_after_verify, summary
 from farmd.cli.options import AcceptOption, YesOption, ask_before_first, family
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb, wait_until
@@ -345,23 +345,8 @@ def verify(
         differ = counted(result["differences"], "file differs", "files differ")
         cause = f"{differ}, {errors} could not be compared"
         if bad := result.get("disk_errors"):
-            step = (
-                f"Do not resync here: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
-                f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
-            )
-            raise Unhealthy(f"mirror {name}", f"{cause}; the primary's disk cannot read {bad} of them", step)
-        step = (
-            "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
-            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
-            f"If the secondary's is right, `swap`, and run `farmctl mirror resync {name}` on the new primary"
-        )
-        if result["counters"]["errors"]:
-            step = (
-                "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
-                "remove files whose extended attributes exceed 256 KiB, or whose attribute names exceed 64 KiB in all, "
-                "and unmount what is mounted in the directory on either node. Then run it again"
-            )
-        raise Unhealthy(f"mirror {name}", cause, step)
+            cause += f"; the primary's disk cannot read {bad} of them"
+        raise Unhealthy(f"mirror {name}", cause, step_after_verify(name, result, repaired=repair))
 
 
 @verb()

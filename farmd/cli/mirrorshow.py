@@ -151,6 +151,28 @@ def findings(what: str, result: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
+def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> str:
+    """What to do if files still differ after `verify`, or could not be compared."""
+    if result.get("disk_errors"):
+        return (
+            f"Do not resync here: the other node may have the only good copy. Run `farmctl mirror swap {name}` here"
+            f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
+        )
+    if result["counters"]["errors"]:
+        return (
+            "Neither --repair nor a resync helps with what is unreadable: shorten paths longer than 32 KiB, "
+            "remove files whose extended attributes exceed 256 KiB, or whose attribute names exceed 64 KiB in all, "
+            "and unmount what is mounted in the directory on either node. Then run it again"
+        )
+    if result["differences"] and not repaired:
+        return (
+            "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
+            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
+            f"If the secondary's is right, `swap`, and run `farmctl mirror resync {name}` on the new primary"
+        )
+    return "A program kept changing or holding the files marked `changing`. Run it again when they are not in use"
+
+
 def _mended(result: dict[str, Any]) -> bool:
     return bool(result["repaired"] and result["differences"])
 

@@ -268,11 +268,20 @@ def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
     assert f"db  node 1  STOPPED  {folder / FILE}" in said()[0]
 
 
-@pytest.mark.parametrize(("errors", "advice"), [(0, "save both versions outside the mirror"), (1, "shorten paths")])
+@pytest.mark.parametrize(
+    ("found", "advice"),
+    [
+        ((1, 0, 0), "save both versions outside the mirror"),
+        ((1, 0, 1), "save both versions outside the mirror"),
+        ((0, 1, 0), "shorten paths"),
+        ((0, 0, 1), "kept changing"),
+    ],
+)
 def test_verify_advises_a_repair_only_where_it_helps(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], errors: int, advice: str
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], found: tuple[int, int, int], advice: str
 ) -> None:
-    result = {"counters": {"errors": errors, "files_changing": 0}, "differences": 1 - errors, "disk_errors": 0}
+    differences, errors, changing = found
+    result = {"counters": {"errors": errors, "files_changing": changing}, "differences": differences, "disk_errors": 0}
     monkeypatch.setattr("farmd.cli.mirror._compare", lambda *_: result)
     code, _, error = _farmctl(capsys, "mirror", "verify", "db")
     assert (code, advice in error) == (3, True), error
