@@ -17,7 +17,7 @@
 #define NEARLY_FULL_BYTES (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
 // 0 if the file may grow to `end` bytes. -EFBIG if that is more than MAX_SIZE, or more than its file system allows.
-static int range_fits(int fd, uint64_t end)
+static int check_size(int fd, uint64_t end)
 {
 	if (end <= ALWAYS_FITS_BYTES)
 		return 0;
@@ -26,7 +26,7 @@ static int range_fits(int fd, uint64_t end)
 
 void change_data(struct worker *worker, struct inode *inode, uint64_t offset, uint64_t length, change_maker *make)
 {
-	int fd = inode_open(worker->fs, inode, true), error = fd < 0 ? fd : range_fits(fd, offset + length);
+	int fd = inode_open(worker->fs, inode, true), error = fd < 0 ? fd : check_size(fd, offset + length);
 	bool is_kept = fd == inode->kept_fd;
 
 	// Refuse before anything is sent. A write goes to the peer before it goes to the local file, and the peer must

@@ -821,7 +821,7 @@ def test_a_secondary_goes_on_watching_its_covers_after_an_error(
 ) -> None:
     looks = Mock(side_effect=[OSError(errno.EMFILE, "too many"), asyncio.CancelledError()])
     monkeypatch.setattr("farmd.mirror.datapath.covers.renew_writable_covers", looks)
-    monkeypatch.setattr("farmd.mirror.node.agent._RETRY_S", 0)
+    monkeypatch.setattr("farmd.mirror.node.agent._WATCH_S", 0)
 
     async def story() -> None:
         with pytest.raises(asyncio.CancelledError):

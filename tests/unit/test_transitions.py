@@ -29,7 +29,7 @@ class Chance:
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
 
-    def has_overflowed(self) -> bool:
+    def log_says_everything(self) -> bool:
         return self._random.random() < 0.1
 
     def has_little(self) -> bool:

@@ -53,7 +53,7 @@ class AddressWatch:
         agent = self._agent
         with contextlib.suppress(OSError, FarmError):  # With a mistake in mirror.toml the old addresses stay in use.
             await self._follow_addresses()
-        agent.failover.send_faults()
+        agent.failover.tell_peer()
         if agent.peer.control is not None or self._is_alone():
             await self._read_if_due()
 

@@ -56,7 +56,7 @@ from farmd.mirror.protocol.orders import Order, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 
 _S = 1_000_000_000
-_RETRY_S = 1.0
+_WATCH_S = 1.0
 """Seconds between two checks of `_watch_directories`."""
 _LATE_WRITE_ERROR = "it failed a read, or a write that it had accepted"
 _log = logging.getLogger(__name__)
@@ -161,7 +161,7 @@ class Agent:
                 event = event or await self._queue.get()
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
-            self.failover.send_faults()
+            self.failover.tell_peer()
             # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
@@ -289,7 +289,7 @@ class Agent:
 
     async def _watch_directories(self) -> None:
         while True:
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(_WATCH_S)
             if self.core.phase is not MirrorPhase.PRIMARY:  # Else the new cover could land on the mirror's own mount.
                 with contextlib.suppress(FarmError, OSError):
                     for path in covers.renew_writable_covers(self.config, self.folder):

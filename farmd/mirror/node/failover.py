@@ -109,9 +109,9 @@ class FailoverCheck:
     def _note(self, arbiter: Arbiter, fault: str) -> None:
         if arbiter is self._agent.arbiter and fault != self._fault:
             self._fault = fault
-            self.send_faults()
+            self.tell_peer()
 
-    def send_faults(self, **more: int) -> None:
+    def tell_peer(self, **more: int) -> None:
         """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
         agent, config = self._agent, self._agent.config
         if not agent.hanging_disk:  # On a hanging disk the check would block.
@@ -131,7 +131,7 @@ class FailoverCheck:
 
     async def _answer(self, question: int) -> None:
         await self.read()
-        self.send_faults(answers=question)
+        self.tell_peer(answers=question)
 
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
@@ -141,7 +141,7 @@ class FailoverCheck:
         if not self._said("ack"):  # Earlier releases send no "ack".
             return True
         question = self._questions = self._questions + 1
-        self.send_faults(asks=question)
+        self.tell_peer(asks=question)
         with suppress(TimeoutError):
             async with asyncio.timeout(_READ_S + self._agent.config.peer_timeout_s):
                 while self._answered < question and self.peer_arbiter:  # noqa: ASYNC110 - the peer may be lost, too

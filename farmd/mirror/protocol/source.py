@@ -32,7 +32,7 @@ def why_no_resync(state: MirrorState) -> str:
             "When the files here are intact, run `farmctl mirror resync NAME` here, and then `swap`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
-    if state.is_disputed and not (theirs is not None and _is_given_up(theirs)):
+    if state.is_disputed and not (theirs is not None and _has_no_lasting_generation(theirs)):
         # This also stops a resync from the log, as after a swap. That resync may look harmless, because the logs name
         # only what programs have changed. But it sends whole blocks, and all of a renamed file. So it could overwrite
         # the peer's good data with damaged data from this copy.
@@ -55,7 +55,7 @@ def why_no_resync(state: MirrorState) -> str:
     return ""
 
 
-def _is_given_up(theirs: Hello) -> bool:
+def _has_no_lasting_generation(theirs: Hello) -> bool:
     """The peer's copy is blank, or the peer has become the target of an unfinished resync that compares everything."""
     return theirs.generation.epoch == 0
 
@@ -80,7 +80,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     if state.peer_sync is not PeerSync.NONE or (not state.is_resync_forced and why_no_resync(state)):
         return
     record = state.record
-    state.is_disputed &= not _is_given_up(theirs)
+    state.is_disputed &= not _has_no_lasting_generation(theirs)
     if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
         # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
         # would then deny this node's next claim to go on alone. Only this node has a copy, so this node may claim

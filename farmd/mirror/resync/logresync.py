@@ -119,7 +119,7 @@ class LogResync:
 
     # ---- what the order of steps depends on ----
 
-    def has_overflowed(self) -> bool:
+    def log_says_everything(self) -> bool:
         """See `ResyncProgress`."""
         return self._keeper.everything
 

@@ -57,7 +57,7 @@ STEP_TRANSITIONS: Transitions = {
     (ResyncStep.FIND_NAMES, ResyncStep.TAKE): "a round while applications write",
     (ResyncStep.FIND_NAMES, ResyncStep.FREEZE): "a last round",
     (ResyncStep.FREEZE, ResyncStep.TAKE): "no change is under way",
-    (ResyncStep.TAKE, ResyncStep.SEND): "the log has not overflowed",
+    (ResyncStep.TAKE, ResyncStep.SEND): "the log names what differs",
     (ResyncStep.SEND, ResyncStep.AWAIT_APPLIED): "all is sent",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.FIND_NAMES): "next round",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.SYNC_DISKS): "the round sent much, and skipped no file",
@@ -76,7 +76,7 @@ STEP_TRANSITIONS: Transitions = {
 class ResyncProgress(Protocol):
     """What the order of steps depends on."""
 
-    def has_overflowed(self) -> bool:
+    def log_says_everything(self) -> bool:
         """The log says only "everything", not what differs."""
 
     def has_little(self) -> bool:
@@ -121,7 +121,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
-    if progress.has_overflowed():
+    if progress.log_says_everything():
         raise MustCompareAll("the activity log", "it has overflowed", "farmd will compare everything")
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED
