@@ -59,11 +59,15 @@ static int take_scan(struct target *target, struct reader *body)
 	job->names = take_u64(body);
 	job->sum = take_digest(body);
 	job->flags = take_u8(body);
-	if (body->bad || target->scanned || pool_push(&target->scanners, job)) {
+	if (body->bad || target->scanned) {
 		free(job);
 		return run_fail(
 		    &target->run, EPROTO,
 		    "the peer sent invalid data: a directory's checksum that cannot be read, or comes too late");
+	}
+	if (pool_push(&target->scanners, job)) {
+		free(job);
+		return target_fail(target, ENOMEM, "reading", folder, "");
 	}
 	return 0;
 }

@@ -245,7 +245,8 @@ def without_farmd(module: ModuleData, copy: Mapping[str, Any], stopped_on: str =
     where = _newest(copy)
     if is_new and (module.get("first_on") or copy["peer"]["connected"]):
         where = f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
-    then += ".\nIts own settings count again, and clients reach it at its server's address, not at the VIP"
+    then += ".\nfarmd no longer overrides the settings of the application's systemd units"
+    then += ".\nClients reach the application at its server's address, not at the VIP"
     return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 

@@ -77,7 +77,7 @@ class CopySeen:
     runs_there: bool = False
     """This copy is primary, and farmd on the other node has not said that the application has ended there."""
     is_split: bool = False
-    """Each copy has writes that the other lacks: no primary brings this one up to date."""
+    """Each copy may have writes that the other lacks: no primary brings this one up to date."""
 
 
 @dataclass(frozen=True, slots=True)

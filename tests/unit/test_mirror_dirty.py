@@ -483,3 +483,13 @@ def test_what_changes_in_a_hot_extent_after_a_failed_write_stays_in_the_journal(
 
     bitmap = load(file, MIRROR)
     assert bitmap.everything if disk_recovers else names(bitmap, hot, 1)
+
+
+def test_a_log_that_is_closed_does_not_say_that_the_peer_was_lost(tmp_path: Path) -> None:
+    path = SlowEvents()
+    path.is_stuck = False
+    clear(file := tmp_path / "journal", MIRROR)
+    keeper = logkeeper.LogKeeper(cast(MirrorFileSystem, path), file, MIRROR, print, pytest.fail, print)
+    keeper.close()
+    with pytest.raises(KernelError, match="unmounted meanwhile"):
+        keeper.await_tally(lambda: True)

@@ -199,14 +199,16 @@ class LogKeeper:
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
         """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.
 
-        Raises KernelError if the peer is lost first.
+        Raises KernelError if the peer is lost first, or if `close` is called.
         """
         number = next(self._sync_numbers)
         if has_peer():
             self._synced(number)
             while self._may_forget < number and has_peer() and not self._over.wait(_TALLY_POLL_S):
                 pass
-        if not has_peer() or self._over.is_set():
+        if self._over.is_set():
+            raise KernelError("the checkpoint", "the mirror was unmounted meanwhile", SEE_LOG)
+        if not has_peer():
             raise KernelError("the checkpoint", "the peer was lost", SEE_LOG)
 
     def may_forget(self, number: int) -> None:

@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.base.errors import KernelError
+from farmd.base.errors import KernelError, reason_and_file
 from farmd.base.handles import scoped, through
 from farmd.base.links import open_folder
 from farmd.base.mounttable import MountTable
@@ -183,7 +183,7 @@ class Image:
             with scoped(file):
                 return loop_on(file)
         except OSError as error:
-            cause = f"{error.filename} cannot be opened ({error.strerror})"
+            cause = f"it cannot be set up ({reason_and_file(error)})"
             raise KernelError("the image's loop device", cause, "Run `modprobe loop`") from error
 
 

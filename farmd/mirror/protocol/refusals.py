@@ -247,7 +247,7 @@ def not_handed_over(state: MirrorState) -> Refused:
 
 
 def split(state: MirrorState, order: str) -> Refused:
-    """Both copies have writes that the other does not know."""
+    """Each copy may have writes that the other lacks."""
     hello = state.peer_hello or state.earlier_hello
     theirs = hello.history if hello else ()
     return Refused(

@@ -89,7 +89,7 @@ def _why(state: MirrorState) -> str:
     peer = state.peer_name
     if state.split_brain:
         return (
-            "split brain: each copy has writes that the other does not know; choose which to give up, demote it if it "
+            "split brain: each copy may have writes that the other lacks; choose which to give up, demote it if it "
             f"is primary, and run {GIVE_UP} there"
         )
     if state.phase is MirrorPhase.PRIMARY:

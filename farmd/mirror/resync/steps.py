@@ -122,6 +122,6 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
     yield ResyncStep.TAKE
     if progress.log_says_everything():
-        raise MustCompareAll("the activity log", "it has overflowed", "farmd will compare everything")
+        raise MustCompareAll("the activity log", "it says that anything may differ", "farmd will compare everything")
     yield ResyncStep.SEND
     yield ResyncStep.AWAIT_APPLIED

@@ -28,7 +28,7 @@ from tests.sim.mirror.network import Frame, LinkBroken
 if TYPE_CHECKING:
     from tests.sim.mirror.datapath import Job, SimDataPath
 
-_HONEST_CAUSES = ("it has overflowed", "it says that anything may differ")
+_HONEST_CAUSE = "it says that anything may differ"
 """After any other MustCompareAll a comparison of everything would hide that a log has missed a change."""
 
 
@@ -159,7 +159,7 @@ def send_resync(data_path: SimDataPath, session: int) -> Job:
             yield
             files.go_on()
     except MustCompareAll as error:
-        if any(cause in str(error) for cause in _HONEST_CAUSES):
+        if _HONEST_CAUSE in str(error):
             raise
         raise Violation(f"a resync finds the log wrong: {error}") from error
     except PeerError as error:
