@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.clock import boot_ns
@@ -15,7 +14,6 @@ from farmd.cluster.engine.configstore import KeyedConfig
 from farmd.cluster.engine.engineconfig import UNWRITTEN, VOTE_WANTED
 from farmd.cluster.engine.fingerprint import check_change, fingerprint
 from farmd.cluster.protocol.commands import EventType
-from farmd.config import farmfile
 from farmd.config.farmconfig import Delivery, FarmConfig, Profile
 from farmd.daemon.applicationfence import ApplicationFence
 from farmd.daemon.backend import DaemonBackend
@@ -214,11 +212,10 @@ class LocalFarm:
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
 
-    async def edit_faults(self, path: Path) -> list[FarmError]:
-        """Test services and switch for the farm.toml at `path`, as `farmctl apply` does. Empty if it is invalid."""
+    def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
+        """Test services and switch for the configuration `edited`, as `farmctl apply` does. Call it in a thread."""
         with suppress(FarmError):
-            edited, now = await asyncio.to_thread(farmfile.load, path), self._config
-            return await asyncio.to_thread(lambda: [*unknown_services(edited, now), *lacking_flood(edited, now)])
+            return [*unknown_services(edited, self._config), *lacking_flood(edited, self._config)]
         return []
 
     def check(self, newest: KeyedConfig, there: Mapping[NodeId, int], view: View | None = None) -> None:

@@ -105,14 +105,16 @@ class Daemon:
         """`reload` for files that were edited on this server, with more checks than a revision. Returns warnings."""
         if self.left is not None and not farmfile.without_farm(self._config_path):
             check_node_table(farmfile.load(self._config_path), self.left)
-        for fault in () if self.farm is None else await self.farm.edit_faults(self._config_path):
-            self.tell("config.rejected", str(fault))
-            raise fault
-        view, warned = await self.view(), ""
+        view, warned, faults = None, "", []
         if self.farm is not None:
             with suppress(FarmError):  # `reload` reports a mistake in the files.
                 edited = await asyncio.to_thread(farmfile.load, self._config_path)
+                faults = await asyncio.to_thread(self.farm.edit_faults, edited)
+                view = await self.view()
                 warned = await asyncio.to_thread(self.farm.warnings, edited, view)
+        if faults:
+            self.tell("config.rejected", str(faults[0]))
+            raise faults[0]
         self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
         return warned
